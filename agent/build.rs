@@ -1,5 +1,5 @@
-//! Links the daemon at a fixed address: shims are copies of it, and what a position-independent
-//! program relocates at its start would be private memory of every one of them.
+//! Links the daemon as a non-PIE executable. Every shim runs the same binary, and the pages that a
+//! position-independent executable relocates at startup would be private memory in each shim.
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");

@@ -1,9 +1,10 @@
-//! Tells whether the generated code fits the `.proto` files: FNV-1a over both.
+//! FNV-1a checksum over the `.proto` files and the generated code, used to detect stale generated
+//! code.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// `root` is the crate's folder.
+/// Computes the checksum for the crate directory `root`.
 pub(crate) fn sum(root: &Path) -> io::Result<String> {
     let mut files = Vec::new();
     for folder in ["proto/shoal/v1", "src/generated"] {
@@ -22,7 +23,7 @@ pub(crate) fn sum(root: &Path) -> io::Result<String> {
     Ok(format!("{sum:016x}\n"))
 }
 
-/// Where the generator writes it down.
+/// Returns the path of the file in which the generator stores the checksum.
 pub(crate) fn file_of(root: &Path) -> PathBuf {
     root.join("src/generated/sum")
 }

@@ -1,4 +1,4 @@
-//! What a node offers on its socket besides the control API.
+//! Node-local gRPC services served on the agent's socket alongside the control API.
 
 mod auth;
 mod grpc;

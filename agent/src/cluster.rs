@@ -6,7 +6,7 @@ pub(crate) mod managers;
 pub(crate) mod membership;
 pub(crate) mod role;
 
-/// Whether a manager says that the cluster does not have this node any more.
+/// Returns whether a status reports that this node was removed from the cluster.
 pub(crate) fn is_removed(status: &tonic::Status) -> bool {
     status.metadata().contains_key("shoal-removed")
 }

@@ -1,4 +1,4 @@
-//! What an agent is told: flags, and a file for what the flags leave open.
+//! Agent configuration from flags and an optional TOML file. Flags take precedence.
 
 pub(crate) mod generic_resources;
 pub(crate) mod hide_secret_args;
@@ -19,124 +19,124 @@ use shoal_network::FirewallKind;
 use shoal_proto::units::duration;
 use shoal_proto::v1::GenericResource;
 
-/// Read when it is there and no other file is named.
+/// Default configuration file, read if it exists.
 const DEFAULT_FILE: &str = "/etc/shoal/agent.toml";
-/// Where the state of the usual agent is.
+/// Data directory of the default instance.
 const DEFAULT_DATA_DIR: &str = "/var/lib/shoal";
 const DEFAULT_RUN_DIR: &str = "/run/shoal";
 const DEFAULT_LISTEN: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED), 2377);
 const CERTS_DIR: &str = "/etc/shoal/certs.d";
 
-/// The daemon of a Shoal node. Without flags it is a complete cluster of one node.
+/// The Shoal node daemon. Without flags, it runs a single-node cluster.
 ///
-/// It must run as root. Talk to it with `ctl`, through the socket in its run folder. When it is
-/// stopped, containers go on; when it is started again, it takes them over.
+/// The agent must run as root. Manage it with `ctl`, which connects to the socket in the run
+/// directory. Containers keep running while the agent is stopped, and it resumes managing them when
+/// it restarts.
 #[derive(Debug, Parser)]
 #[command(name = "agent", version, max_term_width = 100)]
 pub(crate) struct Arguments {
-    /// Folder for what must survive a reboot: cluster state, images, volumes, logs. Only root may be able to
-    /// change it, with all above it [default: /var/lib/shoal]
+    /// Directory for persistent state: cluster state, images, volumes and logs. The directory and
+    /// its parents must be writable only by root [default: /var/lib/shoal]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
 
-    /// Folder for what must not: sockets and the state of running containers; shoal.sock is in it. The same
-    /// holds for it [default: /run/shoal]
+    /// Directory for runtime state that must not survive a reboot, including shoal.sock. The
+    /// directory and its parents must be writable only by root [default: /run/shoal]
     #[arg(long, value_name = "DIR")]
     run_dir: Option<PathBuf>,
 
-    /// Name of this node in the cluster [default: the host's name]
+    /// Name of this node in the cluster [default: the hostname]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
 
-    /// Address and port to listen on for other nodes [default: 0.0.0.0:2377, or a free port when
-    /// another agent of this machine has that one]
+    /// Listen address for other nodes [default: 0.0.0.0:2377, or a free port if another agent on
+    /// this host uses it]
     #[arg(long, value_name = "ADDR:PORT")]
     listen: Option<SocketAddr>,
 
-    /// Address that other nodes reach this one at [default: the one that packets leave from]
+    /// Address advertised to other nodes [default: the host's outbound source address]
     #[arg(long, value_name = "ADDR[:PORT]")]
     advertise: Option<String>,
 
-    /// Become a node of the cluster whose managers listen there; only at the first start
+    /// Join an existing cluster through these managers (first start only)
     #[arg(long, value_name = "ADDR:PORT,…", value_delimiter = ',')]
     join: Vec<String>,
 
-    /// What "ctl cluster join-token" has given out on a manager. Without it the agent asks for it: who
-    /// else is on this host may see the arguments of "sudo"
+    /// Join token from "ctl cluster join-token". Omit it to be prompted, because other local users
+    /// can see the arguments of "sudo"
     #[arg(long, value_name = "TOKEN", env = "SHOAL_TOKEN", hide_env_values = true)]
     token: Option<String>,
 
-    /// Begin a cluster with what a backup holds ("ctl cluster backup"); only at the first start
+    /// Create a cluster from a backup written by "ctl cluster backup" (first start only)
     #[arg(long, value_name = "FILE", conflicts_with = "join")]
     restore: Option<PathBuf>,
 
-    /// What a locked manager is unlocked with, or a backup that was made while autolock was on
+    /// Key that unlocks a locked manager, or a backup taken with autolock enabled
     #[arg(long, value_name = "KEY", env = "SHOAL_UNLOCK_KEY", hide_env_values = true)]
     unlock_key: Option<String>,
 
-    /// Go on as the only manager when the others are lost for good; the cluster's state stays. Give
-    /// it at one start, on one manager
+    /// Keep the cluster state and continue as the only manager after the others are permanently
+    /// lost. Use once, on one manager
     #[arg(long)]
     force_new_cluster: bool,
 
-    /// Certificate of an authority of your own to begin a cluster with; only at the first start
+    /// Use this root CA certificate for a new cluster (first start only)
     #[arg(long, value_name = "FILE", requires = "ca_key", conflicts_with_all = ["join", "restore"])]
     ca_cert: Option<PathBuf>,
 
-    /// Its key
+    /// Private key for --ca-cert
     #[arg(long, value_name = "FILE", requires = "ca_cert")]
     ca_key: Option<PathBuf>,
 
-    /// How long managers wait for a leader before they elect one; give all managers of a wide network
-    /// the same, longer time [default: 1s]
+    /// Time without a leader before managers start an election. On high-latency networks, set the
+    /// same higher value on all managers [default: 1s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     election_timeout: Option<Duration>,
 
-    /// Group whose members may use the socket, besides root [default: shoal, where it exists]
+    /// Group allowed to use the socket in addition to root [default: shoal, if it exists]
     #[arg(long, value_name = "GROUP")]
     group: Option<String>,
 
-    /// Run containers in user namespaces, as dockerd's option of that name: default, FIRST:COUNT, or
-    /// a user without a login whose subordinate ids are taken; --userns host leaves a container out
+    /// Run containers in user namespaces, as in dockerd: default, FIRST:COUNT, or a non-login user
+    /// whose subordinate IDs to use. Containers opt out with --userns host
     #[arg(long, value_name = "IDS")]
     userns_remap: Option<String>,
 
-    /// What the rules of networks and published ports are made with: nftables or iptables [default:
-    /// nftables where the host has it]
+    /// Firewall backend for networks and published ports: nftables or iptables [default: nftables,
+    /// if available]
     #[arg(long, value_name = "PROGRAM")]
     firewall: Option<FirewallKind>,
 
-    /// What this node has that services can reserve: how many, as in gpu=2, or one that has a name,
-    /// as in gpu=UUID-1; give it once for each
+    /// Advertise a resource that services can reserve, as a count (gpu=2) or by name (gpu=UUID-1).
+    /// Repeatable
     #[arg(long = "generic-resource", value_name = "NAME=VALUE")]
     generic_resources: Vec<String>,
 
-    /// Label of this node's that constraints can name, as in engine.labels.disk==ssd; give it once for
-    /// each
+    /// Set a label for placement constraints such as engine.labels.disk==ssd. Repeatable
     #[arg(long = "label", value_name = "NAME=VALUE")]
     labels: Vec<String>,
 
-    /// Offer the cluster's own registry to docker, podman and others at this address; "ctl registry
-    /// user add" lets them in [default: to this cluster's nodes alone]
+    /// Expose the cluster registry at this address to clients such as docker and podman. Grant
+    /// access with "ctl registry user add" [default: cluster nodes only]
     #[arg(long, value_name = "ADDR:PORT")]
     registry: Option<SocketAddr>,
 
-    /// Certificate that the registry shows [default: one by the cluster's own authority, "ctl cluster ca"]
+    /// TLS certificate for the registry [default: issued by the cluster CA, see "ctl cluster ca"]
     #[arg(long, value_name = "FILE", requires = "registry_key")]
     registry_cert: Option<PathBuf>,
 
-    /// Its key
+    /// Private key for --registry-cert
     #[arg(long, value_name = "FILE", requires = "registry_cert")]
     registry_key: Option<PathBuf>,
 
-    /// What to log: error, warn, info, debug, trace, or a filter such as info,shoal_network=debug
+    /// Log level (error, warn, info, debug, trace) or a filter such as info,shoal_network=debug
     /// [default: info]
     #[arg(long, value_name = "LEVEL")]
     log: Option<String>,
 
-    /// End all containers of this host, take their network away, and end; for removing Shoal from it.
-    /// Data stay
+    /// Stop all containers on this host, remove their networking and exit. Use before uninstalling
+    /// Shoal. Data is kept
     #[arg(long)]
     pub(crate) end_containers: bool,
 
@@ -144,8 +144,8 @@ pub(crate) struct Arguments {
     #[arg(long, hide = true)]
     pub(crate) manual: bool,
 
-    /// File of settings, in TOML, with the flags' names as keys; flags go before it
-    /// [default: /etc/shoal/agent.toml, where it exists]
+    /// TOML configuration file with flag names as keys. Flags override it [default:
+    /// /etc/shoal/agent.toml, if it exists]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 }
@@ -176,45 +176,46 @@ struct File {
     certs_dir: Option<PathBuf>,
     #[serde(default)]
     registries: BTreeMap<String, Registry>,
-    /// Repositories, or all below a name, and the keys one of which has to have signed their images.
+    /// Public key files by repository or repository prefix. Matching images must be signed by one
+    /// of the keys.
     #[serde(default)]
     signatures: BTreeMap<String, Vec<PathBuf>>,
 }
 
-/// How one registry is reached.
+/// Connection settings for one registry.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) struct Registry {
-    /// A file of PEM certificates to trust for it.
+    /// PEM file of CA certificates to trust.
     pub(crate) ca: Option<PathBuf>,
-    /// Plain HTTP.
+    /// Whether to use plain HTTP.
     #[serde(default)]
     pub(crate) http: bool,
-    /// Files of the node's own certificate, and of its key, where the registry wants to see one.
+    /// Client certificate file for mutual TLS. Requires `key`.
     pub(crate) cert: Option<PathBuf>,
     pub(crate) key: Option<PathBuf>,
-    /// Who is asked for its images first: `HOST[:PORT][/NAME]`.
+    /// Mirrors to try before the registry, as `HOST[:PORT][/NAME]`.
     #[serde(default)]
     pub(crate) mirrors: Vec<String>,
 }
 
-/// All settings, with the defaults filled in.
+/// The agent's resolved configuration, with defaults applied.
 #[derive(Debug, Clone)]
 pub(crate) struct Config {
     pub(crate) data_dir: PathBuf,
     pub(crate) run_dir: PathBuf,
     pub(crate) name: Option<String>,
     pub(crate) listen: SocketAddr,
-    /// Another port will do.
+    /// Whether `listen` was not set explicitly, so that another port may be used.
     pub(crate) listen_is_default: bool,
     pub(crate) advertise: Option<String>,
-    /// Managers to join, with a token.
+    /// Manager addresses and the join token.
     pub(crate) join: Option<(Vec<String>, String)>,
-    /// A backup to begin with.
+    /// Backup file to create the cluster from.
     pub(crate) restore: Option<PathBuf>,
     pub(crate) unlock_key: Option<UnlockKey>,
     pub(crate) force_new_cluster: bool,
-    /// Certificate and key of the operator's own root.
+    /// Certificate and key files of an operator-supplied root CA.
     pub(crate) root: Option<(PathBuf, PathBuf)>,
     pub(crate) election_timeout: Option<Duration>,
     pub(crate) group: Option<String>,
@@ -222,14 +223,14 @@ pub(crate) struct Config {
     pub(crate) firewall: Option<FirewallKind>,
     pub(crate) generic_resources: Vec<GenericResource>,
     pub(crate) labels: BTreeMap<String, String>,
-    /// Where the cluster's registry is open to others.
+    /// Address at which the cluster registry is exposed to external clients.
     pub(crate) registry: Option<SocketAddr>,
-    /// Its certificate and key.
+    /// TLS certificate and key files of the cluster registry.
     pub(crate) registry_cert: Option<(PathBuf, PathBuf)>,
     pub(crate) log: String,
     pub(crate) certs_dir: PathBuf,
     pub(crate) registries: BTreeMap<String, Registry>,
-    /// Files of the keys that images need a signature by, by repository.
+    /// Public key files for image signature verification, by repository.
     pub(crate) signatures: BTreeMap<String, Vec<PathBuf>>,
 }
 
@@ -288,7 +289,7 @@ fn registry_cert(
     match (certificate, key) {
         (Some(certificate), Some(key)) => Ok(Some((certificate, key))),
         (None, None) => Ok(None),
-        _ => bail!("registry-cert and registry-key go together"),
+        _ => bail!("registry-cert and registry-key must be set together"),
     }
 }
 
@@ -296,7 +297,7 @@ fn label_of(text: &str) -> anyhow::Result<(String, String)> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
         _ => {
-            bail!("{text:?} is not a label; write it as name=value, with a name that is not empty")
+            bail!("invalid label {text:?}: expected name=value with a non-empty name")
         }
     }
 }
@@ -317,26 +318,26 @@ fn election_timeout(
     let timeout = flag.or(written.context("election-timeout")?);
     match timeout.filter(|timeout| *timeout < Duration::from_millis(200)) {
         Some(timeout) => {
-            bail!("an election timeout of {timeout:?} is too short; the least is 200ms")
+            bail!("election timeout {timeout:?} is too short; the minimum is 200ms")
         }
         None => Ok(timeout),
     }
 }
 
-/// The first line of the input.
+/// Reads the join token from the first line of stdin, prompting on a terminal.
 fn ask_for_token() -> anyhow::Result<String> {
     if std::io::stdin().is_terminal() {
         write!(std::io::stderr(), "token (from \"ctl cluster join-token\"): ")?;
     }
     let mut line = String::new();
-    std::io::stdin().read_line(&mut line).context("no token can be read")?;
+    std::io::stdin().read_line(&mut line).context("cannot read the join token")?;
     match line.trim() {
         "" => bail!("join needs a token; get it with \"ctl cluster join-token\""),
         token => Ok(token.to_owned()),
     }
 }
 
-/// Addresses without a port have the usual one.
+/// Returns the join addresses, with the default port added where missing, and the token.
 fn join(
     addresses: Vec<String>,
     token: Option<String>,
@@ -359,16 +360,17 @@ fn join(
 
 fn read(path: &Path) -> anyhow::Result<File> {
     let text = std::fs::read_to_string(path)
-        .with_context(|| format!("can't read the settings {}", path.display()))?;
-    toml::from_str(&text).with_context(|| format!("the settings {} are wrong", path.display()))
+        .with_context(|| format!("cannot read the configuration file {}", path.display()))?;
+    toml::from_str(&text).with_context(|| format!("invalid configuration file {}", path.display()))
 }
 
 fn absolute(path: PathBuf) -> anyhow::Result<PathBuf> {
-    std::path::absolute(&path).with_context(|| format!("no such folder: {}", path.display()))
+    std::path::absolute(&path).with_context(|| format!("invalid directory path: {}", path.display()))
 }
 
 impl Config {
-    /// Tells this agent's traces on the host from another one's: empty for the usual one.
+    /// Returns the name that distinguishes this agent's host resources from other agents'. Empty
+    /// for the default data directory.
     pub(crate) fn instance(&self) -> String {
         use std::hash::{DefaultHasher, Hash, Hasher};
         if self.data_dir == Path::new(DEFAULT_DATA_DIR) {
@@ -385,7 +387,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn generic_resources_are_the_flags_else_the_files() {
+    fn generic_resource_flags_override_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("agent.toml");
         std::fs::write(&path, "generic-resources = [\"gpu=2\", \"ssd=disk-a\"]\n").unwrap();
@@ -402,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_are_the_flags_else_the_files() {
+    fn label_flags_override_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("agent.toml");
         std::fs::write(&path, "labels = [\"disk=ssd\", \"rack=r1=a\"]\n").unwrap();

@@ -1,4 +1,4 @@
-//! The agent from start to stop: wiring.
+//! Agent startup, component wiring and shutdown.
 
 pub(crate) mod shutdown;
 
@@ -39,15 +39,15 @@ use crate::host::{data_version, dir_lock, private_dirs, systemd};
 use crate::server::registry::{self, Port};
 use crate::{host, server, session};
 
-/// Where this node has images of the cluster's registry from.
+/// Name of the local socket through which this node pulls from the cluster registry.
 const REGISTRY: &str = "registry.sock";
-/// Connections that are open when the agent stops have this long to end by themselves.
+/// Time allowed for open connections to finish at shutdown.
 const DRAIN: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     check_root()?;
     host::make_room();
-    // Fails only when another part of the program has set one, which is as good.
+    // Fails only if a provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let _data = dir_lock::take(&config.data_dir, 0o700, "--data-dir and --run-dir")?;
     let _run = dir_lock::take(&config.run_dir, 0o755, "--run-dir")?;
@@ -73,11 +73,11 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     let role = OwnRole::new(setup, managers.clone());
 
     let stop = CancellationToken::new();
-    // From here on tasks may want images of it.
+    // Bind early, because tasks may pull from the cluster registry as soon as they resume.
     let own_registry = server::bind_socket(&config.run_dir.join(REGISTRY), Some("root"))?;
     let socket = server::bind_socket(&config.run_dir.join("shoal.sock"), config.group.as_deref())?;
     let singles =
-        Singles::open(node.clone(), role.clone()).context("can't read the containers' records")?;
+        Singles::open(node.clone(), role.clone()).context("cannot read the container state files")?;
     let (attempts, mut attempted) = mpsc::channel(1);
     let (known, credentials) = watch::channel(None);
     let containers = ContainersApi::new(singles.clone());
@@ -100,7 +100,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
 
     let mut tasks = Tasks::new(node.clone());
     if node.statuses.has_lost_assignments() {
-        tracing::error!("what this node was assigned can't be read; nothing is taken away");
+        tracing::error!("cannot read this node's task assignments; skipping garbage collection");
     } else {
         let ids = tasks.kept().into_iter().chain(singles.ids());
         let running = tasks.begun().into_iter().chain(singles.ids_of_runs());
@@ -113,7 +113,8 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     tasks.resume().await;
     let tasks = Arc::new(tokio::sync::Mutex::new(tasks));
     singles.resume().await;
-    // Who has asked meanwhile has waited: what is made now would have been taken for an earlier agent's.
+    // Start serving only now. Anything created earlier would have been mistaken for a leftover of
+    // the previous run.
     let people = server::people(socket, router, managers.clone(), node.name.clone(), stop.clone());
     let nodes = server::nodes(
         listener,
@@ -143,15 +144,15 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     };
     stop.cancel();
     role.stop_manager().await;
-    // Other nodes find out at once, and go to another manager.
+    // Close node connections immediately so that they fail over to another manager.
     nodes.abort();
-    // A watch that somebody leaves open must not hold the agent up.
+    // An open watch stream must not block shutdown.
     if !people.is_finished() {
         let _ = tokio::time::timeout(DRAIN, people).await;
     }
     commands.finish().await;
     if let Err(error) = node.images.settle().await {
-        tracing::error!(%error, "images that were made last would not outlive the host's end");
+        tracing::error!(%error, "cannot sync images to disk; recent images may be lost if the host shuts down");
     }
     let tasks = tasks.lock().await;
     if systemd::ends_host().await {
@@ -162,7 +163,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     ended
 }
 
-/// Has the cluster's registry on a port too, where an operator wants that, and its blobs seen to.
+/// Starts blob replication for the cluster registry and, if configured, its external listener.
 async fn open_registry(
     config: &Config,
     registry: &Registry,
@@ -182,12 +183,12 @@ async fn open_registry(
         names: names.map(str::to_owned).to_vec(),
     };
     let listener = port.open().await?;
-    tracing::info!(address = %listener.local_addr()?, "the cluster's registry is open");
+    tracing::info!(address = %listener.local_addr()?, "cluster registry is listening");
     tokio::spawn(registry::serve_port(registry.clone(), port, listener, stop.clone()));
     Ok(())
 }
 
-/// What is kept of the membership; a manager that is locked waits for its key.
+/// Loads the stored membership. A locked manager waits for its unlock key.
 async fn unlocked(
     config: &Config,
     identity: &Identity,
@@ -207,18 +208,18 @@ async fn unlocked(
         let answer = match load(Some(&key)) {
             Ok(Found::Member(membership)) => {
                 role.unlock();
-                // Whoever gave the key may have gone.
+                // The client may have disconnected.
                 let _ = reply.send(Ok(()));
                 return Ok(*membership);
             }
-            Ok(Found::Locked) => "the manager is locked still".to_owned(),
+            Ok(Found::Locked) => "the manager is still locked".to_owned(),
             Err(error) => format!("{error:#}"),
         };
         let _ = reply.send(Err(answer));
     }
 }
 
-/// Works for the cluster, as a worker or a manager, until it can't.
+/// Runs the node as a worker or a manager. Returns only on failure.
 async fn take_part(
     config: &Config,
     membership: Membership,
@@ -248,12 +249,12 @@ async fn take_part(
         () = node.hosts.run() => {}
         () = role.manager_fails() => {}
     }
-    // Whoever started the agent starts it again.
-    bail!("the manager on this node has stopped; the log says why")
+    // Exit, so that the service manager restarts the agent.
+    bail!("the manager on this node has stopped; see the log for the cause")
 }
 
-/// With containers left, or when clients come to those of other nodes by this one, everything stays for
-/// them; without, the host is as it was before.
+/// Cleans up at shutdown. Host state is kept if containers remain or the node forwards traffic to
+/// other nodes, and is removed otherwise.
 async fn close(config: &Config, node: &Node, tasks: &Tasks, singles: &Singles) {
     for socket in ["shoal.sock", REGISTRY] {
         if let Err(error) = std::fs::remove_file(config.run_dir.join(socket)) {
@@ -262,24 +263,24 @@ async fn close(config: &Config, node: &Node, tasks: &Tasks, singles: &Singles) {
     }
     let left = node.runtime.list().unwrap_or_default();
     if !left.is_empty() || !tasks.is_idle() || !singles.is_idle() {
-        tracing::info!(containers = left.len(), "stopping; containers go on");
+        tracing::info!(containers = left.len(), "stopping; containers keep running");
         return;
     }
     if node.network.leads().await {
-        tracing::info!("stopping; published ports go on to lead to other nodes");
+        tracing::info!("stopping; published ports keep forwarding to other nodes");
         return;
     }
     if let Err(error) = node.payloads.close() {
-        tracing::warn!(%error, "can't take the tmpfs for secrets away");
+        tracing::warn!(%error, "cannot unmount the secrets tmpfs");
     }
     if let Err(error) = node.network.remove_all().await {
-        tracing::warn!(%error, "can't take the network apart");
+        tracing::warn!(%error, "cannot remove the network configuration");
     }
     node.runtime.close();
     tracing::info!("stopping; nothing is left on the host");
 }
 
-/// Ends all containers of this host and takes their network away, for whoever removes Shoal from it.
+/// Kills all containers on this host and removes their networking, for uninstalling Shoal.
 pub(crate) async fn end_containers(config: &Config) -> anyhow::Result<()> {
     if !config.data_dir.exists() {
         return Ok(());
@@ -289,9 +290,9 @@ pub(crate) async fn end_containers(config: &Config) -> anyhow::Result<()> {
     let _run = dir_lock::take(&config.run_dir, 0o755, "--run-dir")?;
     let (runtime, network) = open_host(config).await?;
     let containers = runtime.list()?;
-    // One that can't be ended keeps no other running.
+    // Continue with the other containers if one fails.
     let ended: Vec<_> = containers.iter().map(|container| runtime.delete(container)).collect();
-    let payloads = open_payloads(config)?.close().context("can't take the tmpfs for secrets away");
+    let payloads = open_payloads(config)?.close().context("cannot unmount the secrets tmpfs");
     let network = network.remove_all().await;
     runtime.close();
     ended.into_iter().collect::<Result<(), _>>()?;
@@ -301,23 +302,23 @@ pub(crate) async fn end_containers(config: &Config) -> anyhow::Result<()> {
 
 fn check_root() -> anyhow::Result<()> {
     if !nix::unistd::geteuid().is_root() {
-        bail!("it must run as root: it makes namespaces, mounts and firewall rules; try sudo");
+        bail!("the agent must run as root to create namespaces, mounts and firewall rules; try sudo");
     }
     Ok(())
 }
 
 fn open_payloads(config: &Config) -> anyhow::Result<Payloads> {
-    Payloads::open(config.run_dir.join("payloads")).context("can't make the tmpfs for secrets")
+    Payloads::open(config.run_dir.join("payloads")).context("cannot create the secrets tmpfs")
 }
 
-/// One may be installed while containers run.
+/// Periodically protects binfmt emulators, which can be installed while containers run.
 async fn follow_emulators() {
     while tokio::task::spawn_blocking(shoal_runtime::protect_emulators).await.is_ok() {
         tokio::time::sleep(std::time::Duration::from_secs(2)).await;
     }
 }
 
-/// What makes containers and their network.
+/// Opens the container runtime and the network engine.
 async fn open_host(config: &Config) -> anyhow::Result<(Runtime, Engine)> {
     let instance = config.instance();
     let cgroup_parent = match instance.as_str() {
@@ -354,7 +355,7 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
         .context("can't read the tasks' statuses")?;
     let subnet = config.data_dir.join("agent/subnet");
     let fabric = Fabric::open(network.clone(), &subnet).await?;
-    // Unlike a build's commands, a registry reaches no container of the node's own network either.
+    // Unlike build commands, registry requests are also blocked from the node-local network (SSRF).
     let (is_apart, own) = (fabric.apart(), ipnet::IpNet::from(fabric.network().subnet));
     images.set_apart(move |address| is_apart(address) || own.contains(&address));
     let hosts = Hosts::open(config.data_dir.join("agent/hosts"));
@@ -365,7 +366,7 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
         ["images", "files", "logs", "containers"]
             .map(|name| config.data_dir.join(name))
             .into_iter()
-            // With `--ipc host` containers write there by no mount of theirs.
+            // With `--ipc host`, containers can write to /dev/shm without an explicit mount.
             .chain([config.run_dir.clone(), "/dev/shm".into()]),
     );
     Ok(Node::new(Shared {
@@ -386,7 +387,7 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
             .map_err(|error| anyhow::anyhow!("userns-remap: {error}"))?,
         ports: Ports::open(&statuses),
         volumes: Volumes::open(config.data_dir.join("volumes"))?,
-        written: written.context("can't use the list of the folders that containers write to")?,
+        written: written.context("cannot open the list of container-writable directories")?,
         payloads: open_payloads(config)?,
         reports: Reports::default(),
         checks: Checks::default(),
@@ -415,7 +416,7 @@ fn node_info(config: &Config, node: &Node, listen: SocketAddr, advertise: &str) 
     }
 }
 
-/// With the port that the agent listens on, unless another is given.
+/// Returns the advertised address. Its port defaults to the listening port.
 fn advertise(config: &Config, listen: SocketAddr) -> String {
     let port = listen.port();
     match &config.advertise {

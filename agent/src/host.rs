@@ -1,4 +1,4 @@
-//! What the host is, read from the kernel and /etc.
+//! Information about the host, read from the kernel and /etc.
 
 pub(crate) mod data_version;
 pub(crate) mod dir_lock;
@@ -18,7 +18,7 @@ use std::path::Path;
 use shoal_image::Platform;
 use shoal_proto::v1::{GenericResource, NodeDescription, Resources};
 
-/// The host's name, as `hostname` prints it.
+/// Returns the hostname, or `localhost` if it is not set.
 pub(crate) fn name() -> String {
     nix::unistd::gethostname()
         .ok()
@@ -27,8 +27,8 @@ pub(crate) fn name() -> String {
         .unwrap_or_else(|| "localhost".to_owned())
 }
 
-/// Everything but the routes, which the network knows, the volumes and the roots. What only people
-/// can know comes in.
+/// Describes this node, including the operator's resources and labels. The caller fills in routes,
+/// volumes and trusted root CAs.
 pub(crate) fn describe(
     generic_resources: &[GenericResource],
     labels: &BTreeMap<String, String>,
@@ -52,21 +52,22 @@ pub(crate) fn describe(
     }
 }
 
-/// With the variant up to which the processor runs images.
+/// Returns the host platform with the highest variant that the CPU supports.
 pub(crate) fn platform() -> Platform {
     let own = Platform::host();
     let variant = variant(&own.architecture, &text("/proc/cpuinfo"));
     Platform { variant: variant.or(own.variant), ..own }
 }
 
-/// Flags that each level of amd64 has beyond the one before (x86-64 psABI, "Micro-Architecture Levels").
+/// CPU flags that each amd64 level adds to the previous one (x86-64 psABI, "Micro-Architecture
+/// Levels").
 const LEVELS: [&[&str]; 3] = [
     &["cx16", "lahf_lm", "popcnt", "sse4_1", "sse4_2", "ssse3"],
     &["abm", "avx", "avx2", "bmi1", "bmi2", "f16c", "fma", "movbe", "xsave"],
     &["avx512bw", "avx512cd", "avx512dq", "avx512f", "avx512vl"],
 ];
 
-/// None where it is the usual one, or nobody says.
+/// Detects the CPU variant from /proc/cpuinfo. Returns `None` if it is the baseline or unknown.
 fn variant(architecture: &str, cpuinfo: &str) -> Option<String> {
     let value = |name: &str| {
         let mut pairs = cpuinfo.lines().filter_map(|line| line.split_once(':'));
@@ -80,7 +81,7 @@ fn variant(architecture: &str, cpuinfo: &str) -> Option<String> {
             (levels > 0).then(|| (levels + 1).to_string())?
         }
         "arm" => {
-            // The first Raspberry Pis call their architecture 7, and tell the truth in the model's name.
+            // Early Raspberry Pis wrongly report architecture 7, but their model name is correct.
             let model = value("model name").and_then(|model| model.strip_prefix("ARMv"));
             let text = model.or_else(|| value("CPU architecture"))?;
             text.chars().take_while(char::is_ascii_digit).collect()
@@ -90,7 +91,8 @@ fn variant(architecture: &str, cpuinfo: &str) -> Option<String> {
     (!number.is_empty()).then(|| format!("v{number}"))
 }
 
-/// A file of the host's that people write: a comment may be in any encoding. Empty when it can't be read.
+/// Reads a hand-edited host file, tolerating invalid UTF-8. Returns an empty string if it is
+/// unreadable.
 pub(crate) fn text(path: impl AsRef<Path>) -> String {
     String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }
@@ -99,29 +101,28 @@ fn line(path: &str) -> String {
     fs::read_to_string(path).unwrap_or_default().trim().to_owned()
 }
 
-/// What the kernel has one count of for the machine or for root, with defaults for a machine without containers:
-/// slots for asynchronous I/O, which databases ask for, instances of inotify, and watches of epoll, without which the
-/// agent and the proxy serve nobody. What they take of memory is
-/// counted for the container.
+/// Minimum values for limits that all containers share and whose defaults are too low: AIO slots,
+/// inotify instances and epoll watches. The agent and the proxy stop serving if epoll watches run
+/// out. The memory used is charged to the container.
 const COUNTS: [(&str, u64); 3] = [
     ("/proc/sys/fs/aio-max-nr", 1 << 20),
     ("/proc/sys/fs/inotify/max_user_instances", 8192),
     ("/proc/sys/fs/epoll/max_user_watches", 1 << 30),
 ];
 
-/// Raises those that are lower.
+/// Raises the shared sysctl limits that are below their minimum.
 pub(crate) fn make_room() {
     for (path, least) in COUNTS {
         let now = fs::read_to_string(path).ok().and_then(|text| text.trim().parse().ok());
         if now.is_some_and(|now: u64| now < least)
             && let Err(error) = fs::write(path, least.to_string())
         {
-            tracing::warn!(path, %error, "can't raise it to {least}; containers may use it up for each other");
+            tracing::warn!(path, %error, "cannot raise the sysctl to {least}; containers may exhaust this shared limit");
         }
     }
 }
 
-/// Of the kernel that runs: another one each time.
+/// Returns the kernel's boot ID, which changes on every boot.
 pub(crate) fn boot_id() -> String {
     line("/proc/sys/kernel/random/boot_id")
 }
@@ -130,7 +131,7 @@ fn cpus() -> i64 {
     std::thread::available_parallelism().map_or(1, |count| count.get() as i64)
 }
 
-/// `MemTotal:  24658192 kB`
+/// Returns the total memory in bytes, from `MemTotal` in /proc/meminfo.
 fn memory() -> i64 {
     let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
@@ -144,8 +145,8 @@ fn operating_system() -> String {
     name.map_or_else(|| "Linux".to_owned(), |name| name.trim_matches('"').to_owned())
 }
 
-/// The address that packets to other hosts leave from. Nothing is sent: connecting a datagram
-/// socket only looks the route up (192.0.2.1 is reserved for examples, RFC 5737).
+/// Returns the source address of outbound traffic. Connecting a UDP socket only looks up the route
+/// and sends nothing (192.0.2.1 is reserved for documentation, RFC 5737).
 pub(crate) fn outward_address() -> IpAddr {
     let route = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).and_then(|socket| {
         socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9))?;
@@ -159,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_processor_tells_its_variant() {
+    fn detects_cpu_variant() {
         let second = "flags\t\t: fpu cx16 lahf_lm popcnt sse4_1 sse4_2 ssse3 avx2\n";
         let third = second.replace("fpu", "abm avx bmi1 bmi2 f16c fma movbe xsave");
         for (architecture, cpuinfo, expected) in [

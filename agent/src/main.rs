@@ -18,17 +18,19 @@ use config::{Arguments, hide_secret_args};
 use host::logging;
 
 fn main() -> ExitCode {
-    // Shims and the proxy are copies of this program: nothing may come before this.
+    // Shims and the proxy run this same binary, so these calls must come first.
     shoal_runtime::run_if_shim();
     shoal_network::run_if_proxy(|profile| {
         shoal_runtime::confine(profile).map_err(std::io::Error::other)
     });
-    // Whoever has started it: a socket is made before its rights are set, and containers begin with this one, as with runc.
+    // Do not inherit the umask: sockets exist before their mode is set, and containers start with
+    // this umask, as in runc.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let arguments = Arguments::parse();
     if let Some(error) = hide_secret_args::hide_secrets() {
         let error = anyhow::Error::from(error).context(
-            "the token or key can't be hidden from others on this host; give it as SHOAL_TOKEN or SHOAL_UNLOCK_KEY",
+            "cannot hide the token or key from other users on this host; pass it as SHOAL_TOKEN \
+             or SHOAL_UNLOCK_KEY instead",
         );
         complain(&error);
         return ExitCode::FAILURE;
@@ -43,7 +45,7 @@ fn main() -> ExitCode {
     }
 }
 
-#[allow(clippy::print_stderr)] // the one line that a person who started it by hand must see
+#[allow(clippy::print_stderr)] // fatal errors must be visible without logging
 fn complain(error: &anyhow::Error) {
     eprintln!("agent: {error:#}");
 }
@@ -62,7 +64,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         true => runtime.block_on(daemon::end_containers(&config)),
         false => runtime.block_on(daemon::run(config)),
     };
-    // Blocking work that is under way (a long download's unpacking) does not hold up the end.
+    // Do not wait for blocking work such as unpacking a large image.
     runtime.shutdown_background();
     result
 }

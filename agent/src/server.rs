@@ -1,4 +1,4 @@
-//! The agent's servers: people on a local socket, nodes over mTLS.
+//! The agent's servers: a Unix socket for local clients and a mutual TLS port for nodes.
 
 mod connection;
 mod detached_call;
@@ -49,20 +49,20 @@ use crate::config::Config;
 use crate::distribution::image_p2p::Giver;
 use crate::distribution::registry::Registry;
 
-/// Connections of hosts that have gone without a word are given up.
+/// HTTP/2 keepalive interval, for detecting dead hosts.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Requests under way on one connection. Each may hold a message that is not whole.
+/// Maximum number of concurrent requests per connection. Each may buffer a partial message.
 const STREAMS: u32 = 200;
-/// Of a request; as many as the registry's port takes, and a few of the node that passes it on.
+/// Maximum number of request headers: the registry port's limit plus those that a forwarding node
+/// adds.
 const HEADERS: usize = 110;
-/// The group that may use the socket when the settings name none.
+/// Default group with access to the socket.
 const DEFAULT_GROUP: &str = "shoal";
-/// Bytes of a message that is a part of an archive come in one piece.
+/// Maximum HTTP/2 frame size in bytes, large enough for a whole archive chunk.
 const FRAME: u32 = 256 << 10;
 
-/// Opens the port for nodes. The usual port may be another agent's of this machine: then any
-/// will do, unless an operator has asked for it.
+/// Binds the node port. Falls back to a free port if the default is in use and none was configured.
 pub(crate) async fn listen(config: &Config) -> anyhow::Result<TcpListener> {
     match TcpListener::bind(config.listen).await {
         Err(error) if error.kind() == ErrorKind::AddrInUse && config.listen_is_default => {
@@ -78,8 +78,8 @@ pub(crate) async fn listen(config: &Config) -> anyhow::Result<TcpListener> {
     }
 }
 
-/// Makes the socket for people. The lock on the run folder has been taken: a socket that is there
-/// is a dead agent's.
+/// Creates a Unix socket for local clients. The caller holds the run directory lock, so any
+/// existing socket is stale.
 pub(crate) fn bind_socket(path: &Path, group: Option<&str>) -> anyhow::Result<UnixListener> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -88,19 +88,19 @@ pub(crate) fn bind_socket(path: &Path, group: Option<&str>) -> anyhow::Result<Un
         _ => {}
     }
     let listener = UnixListener::bind(path)
-        .with_context(|| format!("can't make the socket {}", path.display()))?;
+        .with_context(|| format!("cannot create the socket {}", path.display()))?;
     chown(path, Some(0), Some(socket_group(group)?))
         .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(0o660)))
-        .with_context(|| format!("can't set the rights of {}", path.display()))?;
+        .with_context(|| format!("cannot set the permissions of {}", path.display()))?;
     Ok(listener)
 }
 
-/// The number of the group that may use the socket.
+/// Returns the GID of the group that may use the socket.
 pub(crate) fn socket_group(name: Option<&str>) -> anyhow::Result<u32> {
     let Some(name) = name else { return Ok(group_id(DEFAULT_GROUP).unwrap_or(0)) };
     match group_id(name) {
         Some(gid) => Ok(gid),
-        None => bail!("there is no group {name:?}; make it with groupadd, or name another"),
+        None => bail!("no such group: {name:?}; create it with groupadd, or choose another with --group"),
     }
 }
 
@@ -141,7 +141,7 @@ impl Apis {
     }
 }
 
-/// Serves people until told to stop, and what they have begun is done.
+/// Serves local clients until `stop` is canceled, then waits for in-flight calls.
 pub(crate) async fn people(
     listener: UnixListener,
     router: Router,
@@ -162,14 +162,14 @@ pub(crate) async fn people(
         .max_frame_size(FRAME)
         .serve_with_incoming_shutdown(service, UnixListenerStream::new(listener), stop.cancelled())
         .await
-        .context("the socket's server")?;
+        .context("the local API server failed")?;
     calls.close();
     calls.wait().await;
     Ok(())
 }
 
-/// Serves nodes, which show a certificate of this cluster, and hosts that want one, until told to
-/// stop. A node that is no manager says so, but for its containers and images.
+/// Serves cluster nodes and joining hosts until `stop` is canceled. Workers serve only the
+/// node-local APIs and images.
 pub(crate) async fn nodes(
     listener: TcpListener,
     role: OwnRole,
@@ -179,7 +179,7 @@ pub(crate) async fn nodes(
     mut credentials: watch::Receiver<Option<Credentials>>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    // Nobody is answered before this node knows who it is.
+    // Wait until this node has its certificate.
     let known = tokio::select! {
         known = credentials.wait_for(Option::is_some) => known.ok().and_then(|known| known.clone()),
         () = stop.cancelled() => None,
@@ -201,17 +201,17 @@ pub(crate) async fn nodes(
             stop.cancelled(),
         )
         .await
-        .context("the nodes' server")
+        .context("the node API server failed")
 }
 
-/// Where a request comes from whose connection has no certificate.
+/// Returns the client's address if the connection has no client certificate.
 fn stranger<B>(request: &Request<B>) -> Option<SocketAddr> {
     let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>()?;
     connection.get_ref().remote_addr().filter(|_| connection.peer_certs().is_none())
 }
 
-/// What the manager on this node serves, as long as there is one, the cluster's registry, and the node's containers and
-/// images.
+/// Routes requests on the node port to the node-local APIs, the registry, image sharing or the
+/// local manager.
 #[derive(Clone)]
 struct AtNode {
     role: OwnRole,
@@ -236,7 +236,8 @@ impl Service<Request<axum::body::Body>> for AtNode {
             if stranger(&request).is_some_and(|from| !strangers.may_call(from)) {
                 return Ok(Status::resource_exhausted("too many calls").into_http());
             }
-            // A header of one byte takes a hundred for as long as its request is there (RFC 7541, section 6.1).
+            // With HPACK, a one-byte header can take about 100 bytes of memory for the request's
+            // lifetime (RFC 7541, section 6.1).
             if request.headers().len() > HEADERS {
                 return Ok(Status::invalid_argument("too many headers").into_http());
             }

@@ -1,5 +1,4 @@
-//! The agent's side of its session: the same for the manager in this process as for one on
-//! another host.
+//! The agent's side of the dispatcher session. It works the same with a local or a remote manager.
 
 mod assignment_queue;
 mod logs;
@@ -32,8 +31,8 @@ use crate::distribution::image_p2p;
 use crate::engine::node::Node;
 use crate::engine::task::Tasks;
 
-/// A leader that is lost is noticed, and the next one found, well within the time that the next one
-/// gives its nodes.
+/// These timeouts are short enough to detect a lost leader and find the new one well within its
+/// grace period for nodes.
 const DIALER: Dialer = Dialer {
     connect_timeout: Duration::from_millis(700),
     ping_interval: Duration::from_millis(500),
@@ -42,32 +41,33 @@ const DIALER: Dialer = Dialer {
 };
 const FIRST_RETRY: Duration = Duration::from_millis(50);
 const LAST_RETRY: Duration = Duration::from_millis(700);
-/// The cluster does not have this node any more, and won't have it again.
+/// Maximum retry delay once this node has been removed from the cluster.
 const LAST_RETRY_OF_REMOVED: Duration = Duration::from_secs(60);
-/// Reasons that are remembered as told; more can't be told apart from noise.
+/// Maximum number of distinct errors remembered for log deduplication.
 const MOST_TOLD: usize = 32;
-/// A manager that acknowledges nothing for so long can't do its work.
+/// Time without an acknowledgement after which the manager is considered failed.
 const SILENCE: Duration = Duration::from_millis(2500);
-/// Everything that a node is to know may come in one message, its configs with it.
+/// Maximum message size in bytes. One message can hold all of a node's assignments, including
+/// configs.
 const MAX_MESSAGE: usize = 256 << 20;
 const MAX_REDIRECTS: usize = 3;
-/// Messages that wait for the connection.
+/// Number of queued outbound messages.
 const BACKLOG: usize = 16;
-const RUN_OUT: &str = "this node's certificate has run out; if its clock is right, take it out with \
-                       \"ctl node rm\" and let it join anew with an empty --data-dir";
+const RUN_OUT: &str = "this node's certificate has expired; if its clock is correct, remove it with \"ctl node \
+     rm\" and rejoin with an empty --data-dir";
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
-/// How a session ended that did not fail.
+/// The reason that a session closed without an error.
 enum End {
-    /// The manager has ended it.
+    /// The manager closed the session.
     Over,
-    /// Another manager is to be asked, at once.
+    /// The manager redirected this node to another manager.
     Redirected,
-    /// This node has a new certificate to show.
+    /// The node's certificate was renewed.
     Renewed,
 }
 
-/// Keeps a session, one after the other, for as long as the agent runs.
+/// Maintains a session with the managers, reconnecting for as long as the agent runs.
 pub(crate) async fn run(
     node: Node,
     tasks: Arc<Mutex<Tasks>>,
@@ -76,7 +76,7 @@ pub(crate) async fn run(
     folder: &NodeFolder,
 ) {
     let mut pace = Pace { retry: FIRST_RETRY, told: BTreeSet::new() };
-    // A manager may send a node on to one that has just lost its part: not for ever at once.
+    // Limit consecutive redirects, which may point to a manager that has just lost leadership.
     let mut redirects = 0;
     let mut tries = 0;
     let orders = Orders::new(tasks);
@@ -86,21 +86,22 @@ pub(crate) async fn run(
                 redirects += 1;
                 continue;
             }
-            // Others are asked too: whoever is said to lead may have another address than it says.
+            // Fall back to the known managers, because the leader's advertised address may be
+            // wrong.
             Ok(End::Redirected) => managers.redirect(None),
             Ok(End::Renewed) => continue,
-            Ok(End::Over) => tracing::info!("the session is over"),
+            Ok(End::Over) => tracing::info!("manager closed the session"),
             Err(error) => {
                 let error = format!("{error:#}");
                 let expired = has_run_out(credentials).then_some(RUN_OUT);
                 if pace.is_news(&error) {
-                    tracing::warn!(error, hint = expired, "no session");
+                    tracing::warn!(error, hint = expired, "no session with a manager");
                 }
             }
         }
         redirects = 0;
         tries += 1;
-        // The next may be the one that leads: a pause comes when all have been asked.
+        // Back off only after trying every manager, since the next one may be the leader.
         if tries < managers.addresses().len() {
             continue;
         }
@@ -111,19 +112,19 @@ pub(crate) async fn run(
     }
 }
 
-/// How often managers are asked for a session, and what the log has been told of why there is none.
+/// Reconnect backoff and the errors that have already been logged.
 struct Pace {
     retry: Duration,
     told: BTreeSet<String>,
 }
 
 impl Pace {
-    /// A manager has let this node in.
+    /// Resets the state after a manager has accepted the session.
     fn begin_anew(&mut self) {
         *self = Self { retry: FIRST_RETRY, told: BTreeSet::new() };
     }
 
-    /// Each reason is told once until there is a session again.
+    /// Returns whether `error` has not been logged since the last session.
     fn is_news(&mut self, error: &str) -> bool {
         if self.told.len() >= MOST_TOLD {
             self.told.clear();
@@ -132,13 +133,13 @@ impl Pace {
     }
 }
 
-/// Whether no manager can accept this node any more. A manager signs itself a new certificate.
+/// Returns whether this node is a worker with an expired certificate. Managers can renew their own.
 fn has_run_out(credentials: &Credentials) -> bool {
     let certificate = credentials.current();
     certificate.identity().role == NodeRole::Worker && certificate.expires_at() <= SystemTime::now()
 }
 
-/// The session's connection, and where it leads: logs have others.
+/// Connects to the next manager. Also returns its endpoint, for separate log connections.
 async fn connect(
     managers: &Managers,
     credentials: &Credentials,
@@ -171,7 +172,7 @@ async fn hold(
     description.volumes = volumes.borrow_and_update().iter().cloned().collect();
     description.host_routes =
         node.network.host_routes().await?.iter().map(ToString::to_string).collect();
-    // The managers give out none of the node's own network either.
+    // Also keep the managers from allocating the node-local subnet.
     description.host_routes.push(node.fabric.network().subnet.to_string());
     description.trusted_roots = credentials.current().trusted_roots();
     let hello = Hello {
@@ -185,18 +186,18 @@ async fn hold(
     outbound.send(wrap(agent_message::Message::Hello(hello))).await?;
     let begun = client.session(ReceiverStream::new(stream));
     let begun = tokio::time::timeout(SILENCE, begun).await;
-    let mut inbound = match begun.context("the manager does not answer")? {
+    let mut inbound = match begun.context("the manager is not responding")? {
         Ok(inbound) => inbound.into_inner(),
         Err(status) => {
             if is_removed(&status) {
                 managers.note_removed(true);
-                // What it ran runs elsewhere.
+                // Stop all tasks, because they have been rescheduled elsewhere.
                 orders.give(
                     Assignments { full: true, ..Assignments::default() },
                     &Followed::default(),
                 );
             }
-            bail!("the manager refuses the session: {}", status.message());
+            bail!("the manager rejected the session: {}", status.message());
         }
     };
     node.reports.resend_all();
@@ -209,13 +210,14 @@ async fn hold(
     node.lease.begin();
     let mut heard = Instant::now();
     let (follower, mut followed) = watch::channel(0);
-    // The last heartbeat that was answered, and whether the session's first assignments have been followed.
+    // The last acknowledged heartbeat, and whether this session's first assignments have been
+    // applied.
     let (mut answered, mut is_in_step) = (None, false);
     loop {
         tokio::select! {
             _ = heartbeat.tick() => {
                 if heard.elapsed() > SILENCE {
-                    bail!("the manager has been silent for too long");
+                    bail!("the manager stopped acknowledging heartbeats");
                 }
                 number += 1;
                 node.lease.sent(number, shoal_runtime::uptime());
@@ -271,14 +273,15 @@ async fn hold(
             Ok(()) = hosts.changed() => orders.repeat(),
             _ = renewed.changed() => return Ok(End::Renewed),
         }
-        // Once the lease has run out, a task that waits for one may run elsewhere by now.
+        // Renew an expired lease only after applying new assignments, because a fenced task may now
+        // run elsewhere.
         if let Some(number) = answered.take_if(|_| is_in_step || !node.lease.has_run_out()) {
             node.lease.heard(number);
         }
     }
 }
 
-/// Returns when one of them has changed. Their senders live as long as the node.
+/// Waits until any of the three channels changes. Their senders live as long as the node.
 async fn any<A, B, C>(
     one: &mut watch::Receiver<A>,
     other: &mut watch::Receiver<B>,
@@ -316,7 +319,7 @@ fn take_standing(
     if managers.take(&standing)
         && let Err(error) = folder.keep_managers(&standing.managers)
     {
-        tracing::warn!(error = format!("{error:#}"), "can't keep where the managers are");
+        tracing::warn!(error = format!("{error:#}"), "cannot save the manager addresses");
     }
 }
 

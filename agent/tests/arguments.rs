@@ -1,12 +1,12 @@
-//! What the program itself makes of its arguments. That there is such a test also has `cargo test` and `cargo nextest` build
-//! the program anew, which the tests with real agents start.
+//! Tests for the agent's argument parsing. This test also makes `cargo test` and `cargo nextest`
+//! rebuild the agent binary, which the end-to-end tests run.
 
 #![allow(clippy::unwrap_used)]
 
 use std::process::Command;
 
 #[test]
-fn a_mistyped_flag_starts_no_cluster() {
+fn mistyped_flag_does_not_bootstrap_cluster() {
     let folder = std::env::temp_dir().join(format!("shoal-arguments-{}", std::process::id()));
     let mut agent = Command::new(env!("CARGO_BIN_EXE_agent"));
     let ended = agent.arg("--data-dir").arg(&folder).args(["--joim", "192.0.2.1:2377"]).output();

@@ -1,7 +1,7 @@
-//! How long `ctl stack config` takes beside Debian's `docker-compose config`, where that is installed: for the
-//! first files of the applications in the corpus, and for one of a megabyte.
+//! Benchmarks `ctl stack config` against Debian's `docker-compose config`, if installed. Inputs are
+//! the first file of each corpus application and a 1 MB file.
 
-// It measures programs, and its data is in files, which the crate itself does not touch.
+// The benchmark runs processes and reads files, although the crate itself does no I/O.
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::disallowed_methods)]
 #![allow(clippy::disallowed_types)]
 
@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use archive::{ROOT, files};
 
-/// None when the program is not there, or can't read the file.
+/// Times one run. Returns `None` if the program is not installed or rejects the file.
 fn run(program: &Path, arguments: &[&str], file: &Path) -> Option<Duration> {
     let start = Instant::now();
     let status = Command::new(program)
@@ -30,7 +30,7 @@ fn run(program: &Path, arguments: &[&str], file: &Path) -> Option<Duration> {
     status.success().then(|| start.elapsed())
 }
 
-/// The best of some: what else the machine does only adds to it.
+/// Returns the fastest of `runs` runs, since background load only adds time.
 fn best(program: &Path, arguments: &[&str], file: &Path, runs: usize) -> Option<Duration> {
     (0..runs).map(|_| run(program, arguments, file)).min().flatten()
 }
@@ -45,7 +45,7 @@ fn compare(title: &str, ctl: &Path, files: &[PathBuf], runs: usize) {
         (own, other, count) = (own + first, other + second, count + 1);
     }
     if count == 0 {
-        println!("{title}: docker-compose is not here, or reads none of them");
+        println!("{title}: docker-compose is not installed or rejected every file");
         return;
     }
     let ratio = own.as_secs_f64() / other.as_secs_f64();
@@ -79,6 +79,6 @@ fn main() {
     let large = folder.join("large.yml");
     fs::write(&large, format!("version: \"3\"\nservices:\n{services}volumes: {{data: }}\n"))
         .unwrap();
-    compare("a megabyte", &ctl, &[large], 3);
+    compare("1 MB file", &ctl, &[large], 3);
     fs::remove_dir_all(&folder).unwrap();
 }

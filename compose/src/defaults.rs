@@ -1,24 +1,24 @@
-//! What a project has although no file says it: names, the default network, the usual values, and
-//! that a service waits for those whose network or volumes it shares.
+//! Applies project defaults: resource names, the default network, attribute values, and implicit
+//! dependencies on services whose namespaces or volumes are shared.
 
 use crate::diagnostic::Log;
 use crate::load::Scope;
 use crate::tree::{Key, Map, Node, Origin, Value, weight_of};
 
-/// Resources whose full names have the project's before them.
+/// Resource kinds whose default names are prefixed with the project name.
 const NAMED: [&str; 4] = ["networks", "volumes", "secrets", "configs"];
 
-/// What is read later with the variables of its project.
+/// Sections whose entries are later resolved with the environment of the project that defined them.
 const WITH_VARIABLES: [&str; 3] = ["services", "secrets", "configs"];
 
-/// What depends on where a project was read: variables without a value are those of its own
-/// surroundings, and images are built from its own folder.
+/// Resolves values that depend on the project's scope. Variables without a value come from its
+/// environment, and the build context defaults to its directory.
 pub(crate) fn settle(project: &mut Node, scope: &Scope, log: &mut Log) {
     if scope.number > 0 {
         for kind in WITH_VARIABLES {
             let all = project.as_map_mut().and_then(|entries| entries.get_mut(kind));
             for node in all.into_iter().flat_map(Node::children_mut) {
-                // What it has included itself has a number.
+                // Nodes from nested includes already have an environment index.
                 if node.origin == Origin::Any {
                     node.origin = Origin::Environment(scope.number);
                 }
@@ -82,7 +82,8 @@ pub(crate) fn complete(project: &mut Node, name: &str) {
     }
 }
 
-/// Puts a service that says nothing of networks on the default one; whether it is there.
+/// Attaches a service without network settings to the default network. Returns whether the service
+/// uses that network.
 fn attach(service: &mut Node) -> bool {
     if service.get("provider").is_some() || service.get("network_mode").is_some() {
         return false;
@@ -141,7 +142,7 @@ fn complete_build(build: &mut Node) {
         build.usual("dockerfile", || Value::text("Dockerfile"));
     }
     let Some(entries) = build.as_map_mut() else { return };
-    // Compose prints them so.
+    // Match the output format of Docker Compose.
     if let Some(ssh) = entries.get_mut("ssh") {
         let keys = ssh.as_map().into_iter().flatten().map(|(key, path)| match path.as_text() {
             Some(path) => Node::text(key.place, format!("{}: {path}", key.name)),
@@ -151,7 +152,7 @@ fn complete_build(build: &mut Node) {
     }
 }
 
-/// Whoever shares something of another service starts after it.
+/// Adds the `depends_on` entries implied by `links`, shared namespaces and `volumes_from`.
 fn wait(service: &mut Node) {
     let mut others: Vec<(String, bool)> = Vec::new();
     let texts = |name| service.get(name).map(Node::as_list).unwrap_or_default().iter();

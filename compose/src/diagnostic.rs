@@ -1,4 +1,5 @@
-//! What is wrong with a file, and where: `app.yml:7:5: services.web: …` with the line below it.
+//! Collects errors and warnings with their source locations. Each is shown as
+//! `app.yml:7:5: services.web: …`, followed by the source line.
 
 use std::collections::BTreeSet;
 
@@ -9,27 +10,28 @@ use crate::SourceFile;
 use crate::dotenv::Unset;
 use crate::tree::Place;
 
-/// Values that all files of a project have together, with what aliases, ranges, variables and `extends` stand
-/// for. What blows itself up beyond this is refused.
+/// Maximum number of values in a project after expanding aliases, ranges, variables and `extends`.
+/// Prevents "billion laughs" attacks.
 const MAX_WEIGHT: usize = 320_000;
-/// Bytes of a line that is shown, and of a message. Longer ones may have the whole file in them.
+/// Maximum length in bytes of a message or displayed source line, either of which could otherwise
+/// contain an entire file.
 const LONGEST_LINE: usize = 1000;
 
-/// Gathers what is wrong while files are read, and keeps them to show the lines.
+/// Diagnostics collected during loading, with the source files needed to display them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Log {
     files: Vec<SourceFile>,
-    /// Where the lines of each file begin.
+    /// Byte offset of the start of each line, per file.
     lines: Vec<Vec<usize>>,
     weight: usize,
     errors: Vec<(Place, String)>,
     warnings: Vec<(Place, String)>,
-    /// Of both, so that nothing is said twice.
+    /// Errors and warnings already reported, for deduplication.
     said: BTreeSet<(Place, String)>,
 }
 
 impl Log {
-    /// Keeps a file; its number is the one of its places.
+    /// Registers a source file and returns the index that source locations use to refer to it.
     pub(crate) fn file(&mut self, file: SourceFile) -> u32 {
         let breaks = file.text.match_indices('\n').map(|(index, _)| index + 1);
         self.lines.push(std::iter::once(0).chain(breaks).collect());
@@ -41,7 +43,8 @@ impl Log {
         &self.files[file as usize]
     }
 
-    /// None when so much more is too much, in nodes; where it first was there is an error.
+    /// Charges `weight` nodes against the project size limit. Returns `None` if the limit is
+    /// exceeded, and reports an error the first time.
     pub(crate) fn admit(&mut self, place: Place, weight: usize) -> Option<()> {
         let was_full = self.is_too_large();
         self.weight = self.weight.saturating_add(weight);
@@ -49,9 +52,9 @@ impl Log {
             return Some(());
         }
         if !was_full {
-            let rule = "the file is too large to be a compose file";
+            let rule = "the compose file is too large";
             let count = format!("more than {MAX_WEIGHT} values");
-            let with = "with what its aliases, ranges and variables stand for";
+            let with = "counting expanded aliases, ranges and variables";
             self.error(place, format!("{rule}: {count}, {with}"));
         }
         None
@@ -91,7 +94,8 @@ impl Log {
         }
     }
 
-    /// Warns of what the values of an env file lack. Its lines are not shown: they may have passwords.
+    /// Warns about unset variables referenced in an env file. Source lines are omitted because they
+    /// may contain passwords.
     pub(crate) fn unset(&mut self, path: &str, unset: Vec<Unset>) {
         if unset.is_empty() {
             return;
@@ -104,22 +108,23 @@ impl Log {
         }
     }
 
-    /// Whether more was to be read than [`Self::admit`] lets in.
+    /// Returns whether the size limit enforced by [`Self::admit`] has been exceeded.
     pub(crate) fn is_too_large(&self) -> bool {
         self.weight > MAX_WEIGHT
     }
 
-    /// Whether something is known to be wrong there.
+    /// Returns whether an error has been reported at `place`.
     pub(crate) fn has_error_at(&self, place: Place) -> bool {
         self.errors.iter().any(|(own, _)| *own == place)
     }
 
-    /// Whether further errors are not shown.
+    /// Returns whether the error limit has been reached, so that further errors are dropped.
     pub(crate) fn is_full(&self) -> bool {
         self.errors.len() >= MOST_SHOWN
     }
 
-    /// The warnings, or the errors when there are any. Only the files stay.
+    /// Drains the diagnostics and returns the warnings, or the errors if there are any. Source
+    /// files stay registered.
     pub(crate) fn finish(&mut self) -> Result<Vec<Diagnostic>, Errors> {
         let show = |log: &Self, said: &[(Place, String)]| -> Vec<Diagnostic> {
             let said = said.iter().take(MOST_SHOWN);

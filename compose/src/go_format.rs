@@ -1,8 +1,8 @@
-//! Values as Compose prints them, which is written in Go.
+//! Formats values as Go does, to match the output of Docker Compose.
 
 use std::time::Duration;
 
-/// `1m30s`, `2h0m0s`, `1.5ms`.
+/// Formats a duration like Go's `time.Duration`: `1m30s`, `2h0m0s`, `1.5ms`.
 pub(crate) fn duration(duration: Duration) -> String {
     let nanos = duration.as_nanos();
     let (unit, scale) = match nanos {
@@ -16,7 +16,7 @@ pub(crate) fn duration(duration: Duration) -> String {
     format!("{}{unit}", text.trim_end_matches('0').trim_end_matches('.'))
 }
 
-/// Of a second and more.
+/// Formats a duration of at least one second.
 fn long(duration: Duration) -> String {
     let (hours, minutes) = (duration.as_secs() / 3600, duration.as_secs() / 60 % 60);
     let seconds = format!("{}.{:09}", duration.as_secs() % 60, duration.subsec_nanos());
@@ -33,7 +33,7 @@ mod tests {
     use super::duration;
 
     #[test]
-    fn durations_are_written_as_go_does() {
+    fn formats_durations_like_go() {
         for (text, expected) in [
             ("0", "0s"),
             ("90s", "1m30s"),

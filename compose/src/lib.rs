@@ -50,51 +50,53 @@ pub use variable::Variable;
 
 use load::Loader;
 
-/// A file's name, for messages, and its content.
+/// The path and contents of an input file.
 #[derive(Debug, Clone)]
 pub struct SourceFile {
-    /// As the user gave it.
+    /// Path as specified by the user, shown in diagnostics.
     pub path: String,
-    /// All of it.
+    /// Contents of the file.
     pub text: Arc<str>,
 }
 
 impl SourceFile {
-    /// A file that was read.
+    /// Creates a source file from its path and contents.
     pub fn new(path: impl Into<String>, text: impl Into<Arc<str>>) -> Self {
         Self { path: path.into(), text: text.into() }
     }
 }
 
-/// What files mean depends on.
+/// Options for loading a compose project.
 #[derive(Debug, Clone)]
 pub struct LoadOptions<'a> {
-    /// The name that the user asked for; goes before `COMPOSE_PROJECT_NAME` in the environment,
-    /// and that before the files' own.
+    /// Explicit project name. Overrides `COMPOSE_PROJECT_NAME`, which in turn overrides `name:` in
+    /// the files.
     pub project_name: Option<&'a str>,
-    /// The folder's name, used when nothing else names the project; it is normalized.
+    /// Fallback project name, usually the directory name. It is normalized before use.
     pub default_name: &'a str,
-    /// Absolute; relative paths in the files are from here.
+    /// Absolute directory against which relative paths are resolved.
     pub working_dir: &'a str,
-    /// For `${…}` and for variables that are passed through.
+    /// Environment used for `${…}` interpolation and pass-through variables.
     pub environment: &'a BTreeMap<String, String>,
-    /// Services with others are left out; `*` is all.
+    /// Active profiles; `*` enables all. Services that have only inactive profiles are excluded.
     pub profiles: &'a [String],
 }
 
-/// Files that were understood.
+/// A successfully loaded project and its warnings.
 #[derive(Debug, Clone)]
 pub struct Loaded {
-    /// What they say together.
+    /// The merged project.
     pub project: Project,
-    /// What the user should know although it is no error.
+    /// Warnings to show to the user.
     pub warnings: Vec<Diagnostic>,
 }
 
-/// Reads compose files, each going over those before. Files that they name are read by `read`.
+/// Loads and merges compose files, with later files overriding earlier ones. Referenced files are
+/// read through `read`.
 ///
 /// # Errors
-/// Everything that is wrong with them, each with its place.
+///
+/// Returns all syntax and validation errors with their source locations.
 pub fn load(
     files: Vec<SourceFile>,
     options: &LoadOptions<'_>,
@@ -105,10 +107,12 @@ pub fn load(
     Ok(Loaded { project, warnings })
 }
 
-/// The same, and what the cluster is asked for by it.
+/// Loads and merges compose files and converts the project to a deployable stack.
 ///
 /// # Errors
-/// Everything that is wrong with the files, and what the cluster can't do yet, each with its place.
+///
+/// Returns all syntax errors, validation errors and uses of unsupported features, with their source
+/// locations.
 pub fn load_stack(
     files: Vec<SourceFile>,
     options: &LoadOptions<'_>,
@@ -121,15 +125,16 @@ pub fn load_stack(
     }
     let stack::Read { spec, files, paths, builds } = stack::read(&project, &mut log);
     let warnings = log.finish()?;
-    // Its files are there for whoever shows their lines.
+    // Keep the source files so that later diagnostics can show source lines.
     project.log = log;
     Ok(Stack { spec, files, paths, builds, warnings, project })
 }
 
-/// The variables that files name, whether or not they are set.
+/// Returns the variables that the files reference, whether or not they are set.
 ///
 /// # Errors
-/// A file is no YAML.
+///
+/// Returns an error if a file is not valid YAML.
 pub fn variables(
     files: Vec<SourceFile>,
     read: ReadFile<'_>,
@@ -156,7 +161,7 @@ fn resolve(
         Some(documents) if !documents.is_empty() => documents,
         documents => {
             if documents.is_some() {
-                let rule = "the file is empty; a compose file has at least services:";
+                let rule = "the file is empty; a compose file needs a services section";
                 loader.log.error(tree::Place { file: 0, line: 1, column: 1 }, rule);
             }
             return Err(loader.log.finish().err().unwrap_or_default());
@@ -168,7 +173,7 @@ fn resolve(
     let scope = loader.scope(options.working_dir, environment);
     let root = loader.project(documents, &scope);
     if root.value == tree::Value::Null {
-        loader.log.error(root.place, "nothing is left of the file; it has at least services:");
+        loader.log.error(root.place, "the merged project is empty; a compose file needs a services section");
     }
     let Loader { log, environments, .. } = loader;
     let folder = options.working_dir;

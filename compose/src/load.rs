@@ -1,5 +1,5 @@
-//! From texts to one tree: each file is read, what it includes goes below it, its services get what
-//! they extend, and it goes over the files before.
+//! Builds one tree from the compose files. Each file is parsed, has its `include` and `extends`
+//! resolved, and is merged over the earlier files.
 
 mod extend;
 mod import;
@@ -19,41 +19,41 @@ use crate::{SourceFile, interpolate, path, yaml};
 
 pub(crate) type Environment = BTreeMap<String, String>;
 
-/// Gives the text of a file by its absolute path.
+/// Callback that reads a file by its absolute path.
 pub type ReadFile<'a> = &'a dyn Fn(&str) -> io::Result<String>;
 
-/// Files that name others that name others are followed so far.
+/// Maximum nesting depth of `include` and `extends`.
 const MAX_DEPTH: usize = 50;
-/// Values that each service has without saying so, such as its network.
+/// Number of nodes charged per service for implicit defaults, such as its network.
 const OF_A_SERVICE: usize = 12;
 
 pub(crate) struct Loader<'a> {
     pub(crate) log: Log,
     files: ReadFile<'a>,
-    /// Numbers of the files that were read, by their paths.
+    /// Index of each loaded file, keyed by path.
     numbers: BTreeMap<String, u32>,
-    /// Files that services are extended from, by their variables and paths.
+    /// Cache of `extends` base files, keyed by environment index and path.
     bases: BTreeMap<(usize, String), Node>,
     pub(crate) environments: Environments,
-    /// Projects that were included, by what they depend on.
+    /// Cache of included projects.
     included: BTreeMap<Included, Node>,
 }
 
-/// What an included project depends on: the number of the variables around it, its folder, its files and its env
+/// Cache key of an included project: parent environment index, directory, compose files and env
 /// files.
 type Included = (usize, String, Vec<String>, Vec<String>);
 
-/// What a project's variables are.
+/// The environments of the root project and of the projects it includes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Environments {
-    /// Those of the project itself, which has number 0.
+    /// Environment of the root project (index 0).
     pub(crate) own: Arc<Environment>,
-    /// Those of included projects that have more, from 1.
+    /// Environments of included projects that define additional variables, indexed from 1.
     included: Vec<Arc<Environment>>,
 }
 
 impl Environments {
-    /// Those that a service, secret or config is read with, which may have been included.
+    /// Returns the environment of the project that defined a service, secret or config.
     pub(crate) fn of(&self, node: &Node) -> &Environment {
         let included = match node.origin {
             Origin::Environment(number) => self.included.get(number.wrapping_sub(1)),
@@ -63,15 +63,15 @@ impl Environments {
     }
 }
 
-/// What the words of a file depend on.
+/// The context in which a file's paths and variables are resolved.
 #[derive(Clone)]
 pub(crate) struct Scope {
-    /// Relative paths are from here.
+    /// Base directory for relative paths.
     pub(crate) folder: String,
     pub(crate) environment: Arc<Environment>,
-    /// The environment's, among those of the loader.
+    /// Index of `environment` in the loader's [`Environments`].
     pub(crate) number: usize,
-    /// The files that include this one, from the first on.
+    /// Chain of included files leading to this file, outermost first.
     pub(crate) trail: Vec<String>,
 }
 
@@ -87,14 +87,15 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// That of the project itself.
+    /// Creates the scope of the root project.
     pub(crate) fn scope(&mut self, folder: &str, environment: Environment) -> Scope {
         let environment = Arc::new(environment);
         self.environments.own = Arc::clone(&environment);
         Scope { folder: folder.to_owned(), environment, number: 0, trail: Vec::new() }
     }
 
-    /// Keeps a file, and gives what is written in it, variables and all; none for what is no YAML.
+    /// Registers a file and returns its documents, not yet interpolated. Returns `None` for invalid
+    /// YAML.
     pub(crate) fn parse(&mut self, file: SourceFile) -> Option<Vec<Node>> {
         let file = self.log.file(file);
         self.documents(file)
@@ -105,14 +106,15 @@ impl<'a> Loader<'a> {
         yaml::parse(file, &text, &mut self.log)
     }
 
-    /// The file with this path; none, with an error at `place`, when it can't be read.
+    /// Loads the file at `path` and returns its index. On failure, reports an error at `place` and
+    /// returns `None`.
     fn open(&mut self, place: Place, at: &str, path: &str) -> Option<u32> {
         if let Some(file) = self.numbers.get(path) {
             return Some(*file);
         }
         if path::is_elsewhere(path) {
-            let rule = "is elsewhere, and only files of this machine are read";
-            let want = "fetch it, and name the copy";
+            let rule = "is a remote file, which is not supported";
+            let want = "download it and use the local path";
             self.log.error(place, format!("{at}: {path} {rule}; {want}"));
             return None;
         }
@@ -124,13 +126,13 @@ impl<'a> Loader<'a> {
                 Some(file)
             }
             Err(error) => {
-                self.log.error(place, format!("{at}: can't read {path}: {error}"));
+                self.log.error(place, format!("{at}: cannot read {path}: {error}"));
                 None
             }
         }
     }
 
-    /// What the documents say together, each going over those before.
+    /// Merges the documents into one project, with later documents overriding earlier ones.
     pub(crate) fn project(&mut self, documents: Vec<Node>, scope: &Scope) -> Node {
         let place = documents.first().map(|document| document.place).unwrap_or_default();
         let mut project = Node::new(place, Value::Null);
@@ -149,11 +151,11 @@ impl<'a> Loader<'a> {
         project
     }
 
-    /// Replaces variables and short forms.
+    /// Interpolates variables and expands short syntax.
     fn read(&mut self, mut document: Node, scope: &Scope) -> Node {
         let services = document.as_map().and_then(|entries| entries.get("services"));
         if let Some(node) = services.filter(|it| it.value == Value::Null && it.tag == Tag::Merged) {
-            self.log.error(node.place, "services: want a mapping, found nothing");
+            self.log.error(node.place, "services: expected a mapping, found nothing");
         }
         let lookup = |name: &str| scope.environment.get(name).cloned();
         interpolate::interpolate(&mut document, &lookup, &mut self.log);
@@ -166,7 +168,7 @@ impl<'a> Loader<'a> {
         reader.read(&TOP, &mut document);
         let version = document.as_map_mut().and_then(|entries| entries.swap_remove("version"));
         if let Some(version) = version {
-            let rule = "version: is obsolete and has no effect; it can be taken out";
+            let rule = "version: is obsolete and has no effect; it can be removed";
             self.log.warn(version.place, rule);
         }
         document

@@ -1,19 +1,20 @@
-//! What a file says goes over what files before say (compose specification, "Merge"), by the kind
-//! of each attribute: scalars are replaced, mappings merged, lists put after one another.
+//! Merges later files over earlier ones (Compose Specification, "Merge"). Depending on the
+//! attribute's kind, scalars are replaced, mappings are merged and lists are concatenated.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::spec::{Kind, Same};
 use crate::tree::{Map, Node, Origin, Tag, Value};
 
-/// Both as one. Nodes with `!reset` stay, for what comes below the two; [`strip`] takes them away.
+/// Merges `over` into `base`. Nodes tagged `!reset` are kept for further merges until [`strip`]
+/// removes them.
 pub(crate) fn merge(kind: &'static Kind, base: Node, over: Node) -> Node {
     if over.tag != Tag::Merged || base.tag == Tag::Reset {
         return over;
     }
     match kind {
         Kind::Short(_, long) | Kind::Named(_, long) => return merge(long, base, over),
-        // Nothing is something here: the image's own command, a variable from outside.
+        // Null is meaningful here: it selects the image's command or inherits a variable.
         Kind::Words | Kind::Variable => return over,
         Kind::Either(_, long) => {
             let are_maps = base.as_map().is_some() && over.as_map().is_some();
@@ -69,7 +70,8 @@ fn lists(kind: &'static Kind, mut base: Vec<Node>, over: Vec<Node>) -> Vec<Node>
     }
 }
 
-/// Those of the later file alone, each over the one with the same name (compose-go, `mergeIPAMConfig`).
+/// Keeps only the items of `over`, merging each with the `base` item that has the same value for
+/// `name` (compose-go, `mergeIPAMConfig`).
 fn entries(item: &'static Kind, name: &str, base: Vec<Node>, over: Vec<Node>) -> Vec<Node> {
     if over.is_empty() {
         return base;
@@ -83,10 +85,11 @@ fn entries(item: &'static Kind, name: &str, base: Vec<Node>, over: Vec<Node>) ->
     merged.collect()
 }
 
-/// Each item of a file once: a later one stands in the place of the earlier.
+/// Deduplicates items by merge key. A later item replaces the earlier one in its position.
 pub(crate) fn unique(same: Same, items: Vec<Node>) -> Vec<Node> {
     let key = |node: &Node| match same {
-        // What is wrong with those, such as two ranges, is for whoever reads them to say.
+        // Conflicts among these items, such as duplicate subnets, are reported when they are
+        // converted.
         Same::Whole | Same::Merged(_) => None,
         Same::Name => node.as_text().map(|text| text.split('=').next().unwrap_or(text).to_owned()),
         Same::Of(name) => node.text_of(name).map(str::to_owned),
@@ -109,7 +112,7 @@ pub(crate) fn unique(same: Same, items: Vec<Node>) -> Vec<Node> {
     kept
 }
 
-/// Takes away what `!reset` has reset, when nothing comes below any more.
+/// Removes nodes tagged `!reset` and clears all tags. Call it after the last merge.
 pub(crate) fn strip(node: &mut Node) {
     node.tag = Tag::Merged;
     match &mut node.value {
@@ -134,7 +137,7 @@ mod tests {
 
     use crate::{LoadOptions, SourceFile, load};
 
-    /// The project of two files, the second of which goes over the first.
+    /// Merges file `over` into file `base` and returns the project as JSON.
     fn merged(base: String, over: String) -> Value {
         let options = LoadOptions {
             project_name: None,
@@ -150,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn an_attribute_of_two_files_is_what_compose_makes_of_it() {
+    fn attributes_merge_like_docker_compose() {
         let (a, b) = (json!({"command": ["a"]}), json!({"command": ["b"]}));
         let gpu = "generic_resources: [{discrete_resource_spec: {kind: gpu, value: 1}}]";
         let generic = format!("deploy: {{resources: {{reservations: {{{gpu}}}}}}}");
@@ -210,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_has_the_ranges_of_the_last_file_that_has_some() {
+    fn last_nonempty_ipam_config_wins() {
         let file = |ranges: &str| {
             format!(
                 "services: {{a: {{image: a}}}}\nnetworks: {{default: {{ipam: {{config: [{ranges}]}}}}}}"

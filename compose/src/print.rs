@@ -1,5 +1,5 @@
-//! A project as data, as Compose's own `config` has it: what is not said and means nothing is not
-//! there, sizes and durations are texts.
+//! Serializes a project like `docker compose config`: unset attributes are omitted, and sizes and
+//! durations are strings.
 
 use serde::{Serialize, Serializer};
 use serde_json::{Map as Object, Number, Value as Json};
@@ -9,7 +9,7 @@ use crate::spec::{Kind, Same, Show, TOP};
 use crate::tree::{Map, Node, Value};
 use crate::{number, yaml};
 
-/// What people look for stands first.
+/// Top-level keys that are printed first.
 const FIRST: [&str; 2] = ["name", "services"];
 
 impl Serialize for Project {
@@ -18,7 +18,8 @@ impl Serialize for Project {
     }
 }
 
-/// Extensions are kept at the top level alone, as Compose does.
+/// Converts the project to JSON. As in Docker Compose, `x-` extensions are kept only at the top
+/// level.
 fn project(root: &Node) -> Json {
     let Json::Object(mut known) = json(&TOP, root) else { return Json::Null };
     let first = FIRST.into_iter().filter_map(|name| known.shift_remove_entry(name));
@@ -55,7 +56,7 @@ pub(crate) fn json(kind: &'static Kind, node: &Node) -> Json {
                 let shown = shown(&attribute.kind, attribute.show, own)?;
                 Some((attribute.name.to_owned(), shown))
             });
-            // What is Shoal's own is meant, wherever it stands.
+            // Shoal's extensions affect behavior, so they are kept at every level.
             let own = entries.iter().filter(|(key, _)| key.name.starts_with("x-shoal-"));
             let own = own.map(|(key, node)| (key.name.clone(), json(&Kind::Any, node)));
             Json::Object(shown.chain(own).collect())
@@ -68,7 +69,7 @@ pub(crate) fn json(kind: &'static Kind, node: &Node) -> Json {
     }
 }
 
-/// An attribute's value; none when it is not printed.
+/// Converts an attribute's value to JSON, or returns `None` if it should be omitted.
 fn shown(kind: &'static Kind, show: Show, node: &Node) -> Option<Json> {
     let is_there = node.value != Value::Null;
     match show {
@@ -82,7 +83,7 @@ fn shown(kind: &'static Kind, show: Show, node: &Node) -> Option<Json> {
             Json::Null => false,
             Json::Bool(flag) => *flag,
             Json::Number(number) => number.as_f64() != Some(0.0),
-            // Amounts of bytes and durations are texts.
+            // Byte sizes and durations are strings.
             Json::String(text) => match kind {
                 Kind::Bytes => text != "0",
                 Kind::Duration => text != "0s",
@@ -94,7 +95,7 @@ fn shown(kind: &'static Kind, show: Show, node: &Node) -> Option<Json> {
     }
 }
 
-/// What 64 bits can't hold is a fraction, as in Go.
+/// Converts a YAML number to JSON. As in Go, integers that exceed 64 bits become floats.
 fn figure(text: &str) -> Json {
     let whole = number::integer(text).filter(|_| !text.contains('.')).map(Number::from);
     let large = || number::exact(text).and_then(|number| u64::try_from(number).ok());
@@ -103,20 +104,20 @@ fn figure(text: &str) -> Json {
     number.map_or_else(|| Json::String(text.to_owned()), Json::Number)
 }
 
-/// The same as YAML, to be read again: a dollar is two.
+/// Renders the project as YAML, escaping `$` as `$$` so that the output can be loaded again.
 pub(crate) fn yaml(root: &Node) -> String {
     let mut out = String::new();
     write(&project(root), 0, &mut out);
     out
 }
 
-/// From a place right after `key:` or `-`, or from the beginning.
+/// Appends `value` as YAML. `out` must be empty or positioned after `key:` or `-`.
 fn write(value: &Json, depth: usize, out: &mut String) {
     let indent = "  ".repeat(depth);
     match value {
         Json::Object(entries) if !entries.is_empty() => {
             for (index, (name, value)) in entries.iter().enumerate() {
-                // The first one stands beside the dash of a list.
+                // The first key of a list item goes on the same line as the dash.
                 if index > 0 || !out.ends_with("- ") {
                     out.push_str(&indent);
                 }
@@ -158,8 +159,8 @@ fn line(value: &Json, out: &mut String) {
     out.push('\n');
 }
 
-/// Without quotes where every reader of YAML takes it for a text. What could steer a terminal is
-/// written as an escape.
+/// Formats a string, quoting it unless every YAML parser reads it as a string. Terminal control
+/// characters are escaped.
 fn scalar(text: &str) -> String {
     let is_plain = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/')
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "_-./".contains(c))
@@ -171,7 +172,7 @@ fn scalar(text: &str) -> String {
     let quoted = Json::String(text.to_owned()).to_string();
     let mut out = String::with_capacity(quoted.len());
     for letter in quoted.chars() {
-        // The last ones turn the direction of what follows (Unicode, annex 9).
+        // Includes the bidirectional control characters (Unicode Standard Annex #9).
         match letter {
             '\u{7f}'..='\u{9f}'
             | '\u{200e}'

@@ -1,4 +1,4 @@
-//! A project: what its files say together, with everything resolved.
+//! The merged and fully resolved compose project.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -21,24 +21,25 @@ pub(crate) enum SeccompFileError {
     NotLoaded,
 }
 
-/// Every attribute of the specification, as the table of it has them; each value knows its place.
-/// Serialized, it is what Compose's own `config` prints.
+/// A resolved compose project in which every value keeps its source location. It serializes to the
+/// same data as `docker compose config`.
 #[derive(Debug, Clone)]
 pub struct Project {
     pub(crate) name: String,
-    /// Canonical: all short forms are long ones, and usual values are there.
+    /// Canonical tree, with short syntax expanded and defaults applied.
     pub(crate) root: Node,
     /// Services whose profiles are not active.
     pub(crate) inactive: Map,
-    /// For secrets and configs that are in variables.
+    /// Environments for secrets and configs that are sourced from variables.
     pub(crate) environments: Environments,
-    /// Seccomp profiles by the names that services give their files, or why there is none.
+    /// Contents of each seccomp profile, or the read error, keyed by the path in `security_opt`.
     pub(crate) seccomp: BTreeMap<String, Result<String, SeccompFileError>>,
     pub(crate) log: Log,
 }
 
 impl Project {
-    /// Errors go to the log.
+    /// Applies defaults and profiles, validates the project and reads referenced files. Errors go
+    /// to the log.
     pub(crate) fn new(
         mut root: Node,
         name: String,
@@ -64,13 +65,13 @@ impl Project {
         project
     }
 
-    /// Its name.
+    /// Returns the project name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// All that its services name, be they active or not.
+    /// Returns the sorted names of all profiles that services declare, including inactive ones.
     #[must_use]
     pub fn profiles(&self) -> Vec<String> {
         let all = self.services().chain(&self.inactive);
@@ -82,13 +83,14 @@ impl Project {
         names
     }
 
-    /// Names of what there is of a kind, such as `services` or `volumes`.
+    /// Returns the keys of a top-level section, such as `services` or `volumes`.
     pub fn names(&self, kind: &str) -> Vec<&str> {
         let all = self.root.get(kind).and_then(Node::as_map).into_iter().flatten();
         all.map(|(key, _)| key.name.as_str()).collect()
     }
 
-    /// Images by the names of their services; what is only built has the one that Compose gives it.
+    /// Returns each service's image. A service with only `build` gets Docker Compose's default
+    /// image name.
     pub fn images(&self) -> BTreeMap<&str, String> {
         let image = |name: &str, service: &Node| match service.text_of("image") {
             Some(image) if !image.is_empty() => image.to_owned(),
@@ -97,9 +99,10 @@ impl Project {
         self.services().map(|(key, node)| (key.name.as_str(), image(&key.name, node))).collect()
     }
 
-    /// What the image of a service is called that only says what it is built from.
+    /// Returns the default image name for a service that has `build` but no `image`.
     pub(crate) fn built(&self, service: &str) -> String {
-        // A service may have letters that no image can have (distribution/reference, "path-component").
+        // Service names allow uppercase letters, but image names do not (distribution/reference,
+        // "path-component").
         format!("{}-{}", self.name, service.to_lowercase())
     }
 
@@ -107,13 +110,14 @@ impl Project {
         self.root.get("services").and_then(Node::as_map).into_iter().flatten()
     }
 
-    /// As YAML that gives the same again: dollars are doubled.
+    /// Renders the project as YAML that loads to the same project. `$` is escaped as `$$`.
     #[must_use]
     pub fn to_yaml(&self) -> String {
         print::yaml(&self.root)
     }
 
-    /// Puts `env_file:` below `environment:` and `label_file:` below `labels:`.
+    /// Merges `env_file:` into `environment:` and `label_file:` into `labels:`. Inline values take
+    /// precedence.
     fn read_files(&mut self, files: ReadFile<'_>) {
         let Self { root, environments, log, .. } = self;
         let services = root.as_map_mut().and_then(|entries| entries.get_mut("services"));
@@ -126,7 +130,8 @@ impl Project {
         }
     }
 
-    /// What is wrong with them is for whoever uses them to say.
+    /// Reads the seccomp profiles named in `security_opt`. Errors are stored and reported when a
+    /// profile is used.
     fn read_profiles(&mut self, folder: &str, files: ReadFile<'_>) {
         let options = self.services().filter_map(|(_, service)| service.get("security_opt"));
         let options = options.flat_map(Node::as_list).filter_map(Node::as_text);
@@ -142,7 +147,8 @@ impl Project {
     }
 }
 
-/// One without profiles is always there, and one that has `""` among them where none is asked for.
+/// Returns whether a service is enabled. A service without profiles always is, and the profile `""`
+/// matches when no profile is selected.
 fn is_active(service: &Node, profiles: &[String]) -> bool {
     let own = service.get("profiles").map(Node::as_list).unwrap_or_default();
     let is_asked = |own: &Node| match own.as_text() {
@@ -152,7 +158,7 @@ fn is_active(service: &Node, profiles: &[String]) -> bool {
     own.is_empty() || own.iter().any(is_asked)
 }
 
-/// What the files that a service names are read with.
+/// Reader for a service's `env_file` and `label_file` entries.
 struct Surroundings<'a> {
     name: &'a str,
     environment: &'a Environment,
@@ -177,7 +183,7 @@ impl Surroundings<'_> {
         for file in files.as_list() {
             let format = file.text_of("format").unwrap_or_default();
             if let Some(node) = file.get("format").filter(|_| !["", "raw"].contains(&format)) {
-                let rule = format!("{format:?} is no format; want raw, or leave it out");
+                let rule = format!("invalid format {format:?}: use raw, or omit the format");
                 self.log.error(node.place, format!("services.{}.env_file: {rule}", self.name));
             }
             let path = file.text_of("path");
@@ -203,23 +209,24 @@ impl Surroundings<'_> {
         below(service, "labels", read, self.log);
     }
 
-    /// None, with an error unless it need not be there, for a file that can't be read.
+    /// Reads a referenced file. On failure, returns `None` and reports an error unless the file is
+    /// optional and missing.
     fn text(&mut self, kind: &str, file: &Node, path: Option<&str>) -> Option<String> {
         let path = path?;
         let is_needed = file.get("required").is_none_or(|it| it.value != Value::Bool(false));
         match (self.files)(path) {
-            // Each service reads it anew.
+            // Each service reads its own copy, so charge for every read.
             Ok(text) => self.log.admit(file.place, weight_of(text.len())).map(|()| text),
             Err(error) if !is_needed && error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => {
-                let message = format!("services.{}.{kind}: can't read {path}: {error}", self.name);
+                let message = format!("services.{}.{kind}: cannot read {path}: {error}", self.name);
                 self.log.error(file.place, message);
                 None
             }
         }
     }
 
-    /// Logs what is wrong with a file, or what it lacks.
+    /// Reports a file's parse error or its unset-variable warnings.
     fn told(
         &mut self,
         kind: &str,
@@ -238,7 +245,8 @@ impl Surroundings<'_> {
     }
 }
 
-/// What the service says itself goes before.
+/// Adds values read from files to the service's mapping `name`, without overriding existing
+/// entries.
 fn below(service: &mut Node, name: &str, read: Environment, log: &mut Log) {
     let place = service.place;
     let weight = |(name, value): (&String, &String)| 1 + weight_of(name.len() + value.len());

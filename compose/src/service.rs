@@ -1,4 +1,4 @@
-//! What one service of a project asks of the cluster.
+//! Converts a compose service to a `ServiceSpec`.
 
 mod container;
 mod depends_on;
@@ -33,23 +33,25 @@ pub(crate) use deploy::bytes;
 pub(crate) use image::check_policy;
 pub(crate) use placement::platform;
 
-/// What there is no sense in here, with why.
+/// Unsupported service attributes and their error messages.
 const REFUSED: [(&str, &str); 5] = [
-    ("credential_spec", "is for containers of Windows"),
-    ("models", "nothing here runs models; make the one that runs it a service"),
-    ("provider", "is a program that makes what it provides; make that a service"),
+    ("credential_spec", "applies only to Windows containers"),
+    ("models", "not supported; deploy the model runner as a service"),
+    ("provider", "provider plugins are not supported; deploy the provided resource as a service"),
     (
         "use_api_socket",
-        "gives away the host to the container; mount the socket of a service instead",
+        "not supported because it gives the container full control of the host; mount the socket \
+         of a service instead",
     ),
-    ("storage_opt", "a container's own files have no limit of their own; limit a volume or tmpfs"),
+    ("storage_opt", "limits on the container's writable layer are not supported; limit a volume or tmpfs \
+         instead"),
 ];
 
-/// What Compose does nothing with either when it deploys: whose output `compose up` shows, and what `compose
-/// watch` looks at.
+/// Attributes that do not affect deployment. They only configure the output of `compose up` and
+/// `compose watch`.
 const IDLE: [&str; 2] = ["attach", "develop"];
 
-/// What cannot be asked for is in the log.
+/// Converts a service to its spec, reporting invalid or unsupported attributes to `log`.
 pub(crate) fn read(names: &Names<'_>, name: &str, node: &Node, log: &mut Log) -> ServiceSpec {
     let mut section = Section::of(&format!("services.{name}"), node);
     let mut spec = ServiceSpec { name: names.full(name), ..ServiceSpec::default() };
@@ -58,7 +60,7 @@ pub(crate) fn read(names: &Names<'_>, name: &str, node: &Node, log: &mut Log) ->
         reservations: Some(Resources::default()),
         ..TaskSpec::default()
     };
-    // Whether it is there was for the project to say.
+    // Profiles were applied when the project was loaded.
     section.ignore(&["profiles"]);
     section.ignore(&IDLE);
     for (key, rule) in REFUSED {
@@ -87,14 +89,14 @@ pub(crate) fn read(names: &Names<'_>, name: &str, node: &Node, log: &mut Log) ->
     let swap = section.place_of("memswap_limit");
     container.limits = Some(limits::read(&mut section, log));
     task.container = Some(container);
-    // Compose starts nothing again unless told to, Swarm everything: who says nothing of either wants what
-    // has ended well to be over, and what fails to be mended.
+    // By default Docker Compose never restarts a container and Swarm always does. A service that
+    // uses the settings of neither restarts only on failure.
     let may_end = names.is_awaited(name) || !(section.has("restart") || is_swarms(node));
     restart(&mut section, &mut task, log);
     let mut deploy = section.part("deploy");
     spec.mode = Some(mode::read(&mut section, deploy.as_mut(), log));
     spec.schedule = schedule::read(&mut section, log);
-    // The specification has no words for these: extensions are `x-` keys.
+    // The Compose Specification has no such attributes, so they are `x-` extensions.
     spec.sticky = section.flag("x-shoal-sticky").unwrap_or(false);
     task.fenced = section.flag("x-shoal-fencing").unwrap_or(false);
     if let Some(deploy) = deploy {
@@ -110,7 +112,8 @@ pub(crate) fn read(names: &Names<'_>, name: &str, node: &Node, log: &mut Log) ->
     if let Some(place) = swap {
         limits::check_swap(place, &section.at("memswap_limit"), &task, log);
     }
-    // A list begins with room for four, and a file may have tens of thousands of services.
+    // A `Vec` starts with capacity for four items, and a file may have tens of thousands of
+    // services.
     task.networks.shrink_to_fit();
     spec.depends_on.shrink_to_fit();
     spec.task = Some(task);
@@ -118,7 +121,8 @@ pub(crate) fn read(names: &Names<'_>, name: &str, node: &Node, log: &mut Log) ->
     spec
 }
 
-/// Whether `deploy:` says how often it is to run. Labels, limits and the like do for single runs, too.
+/// Returns whether `deploy:` sets a mode, replica count or restart policy. Other keys, such as
+/// labels and limits, also apply to one-off containers.
 fn is_swarms(service: &Node) -> bool {
     let deploy = service.get("deploy").map(|deploy| Section::of("", deploy));
     let has = |deploy: Section<'_>| {
@@ -127,7 +131,7 @@ fn is_swarms(service: &Node) -> bool {
     deploy.is_some_and(has)
 }
 
-/// `restart:`; `deploy.restart_policy` goes before it.
+/// Converts `restart:`. `deploy.restart_policy` takes precedence over it.
 fn restart(section: &mut Section<'_>, task: &mut TaskSpec, log: &mut Log) {
     let parse = |text: &str| {
         let (name, attempts) = match text.split_once(':') {
@@ -138,15 +142,15 @@ fn restart(section: &mut Section<'_>, task: &mut TaskSpec, log: &mut Log) {
             "no" => RestartCondition::None,
             "always" | "unless-stopped" => RestartCondition::Any,
             "on-failure" => RestartCondition::OnFailure,
-            _ => return Err("want no, always, on-failure[:TIMES] or unless-stopped"),
+            _ => return Err("expected no, always, on-failure[:TIMES] or unless-stopped"),
         };
         let attempts = match attempts {
             None => 0,
             Some(_) if name != "on-failure" => {
-                return Err("only on-failure takes how many times, as in on-failure:3");
+                return Err("only on-failure accepts a retry count, as in on-failure:3");
             }
             Some(attempts) => {
-                attempts.parse::<u32>().map_err(|_| "want a number after on-failure:")?
+                attempts.parse::<u32>().map_err(|_| "expected a number after on-failure:")?
             }
         };
         Ok((condition, attempts))

@@ -1,5 +1,5 @@
-//! Short forms: each function here makes the long form of one, so that everything after it knows one
-//! form alone. What is in the long form already stays as it is.
+//! Expands short syntax to long syntax so that later stages handle only one form. Values already in
+//! long syntax are unchanged.
 
 mod extra_hosts;
 mod port;
@@ -14,10 +14,11 @@ pub(crate) use port::{PortError, address, port_key, ports, protocol, range};
 pub(crate) use top_level::{external, volume_resource};
 pub(crate) use volume::volume;
 
-/// Makes the long form in place. Where that can't be done, nothing is left and the log says why.
+/// A function that expands short syntax in place. Invalid input is discarded and reported to the
+/// log.
 pub(crate) type Expand = fn(&mut Reader<'_>, &mut Node);
 
-/// `[NAME=value, OTHER]` as a mapping; a name alone has nothing.
+/// Expands `[NAME=value, OTHER]` to a mapping. A bare name maps to null.
 pub(crate) fn pairs(reader: &mut Reader<'_>, node: &mut Node) {
     match &mut node.value {
         Value::Map(_) | Value::Null | Value::Wrong => {}
@@ -30,7 +31,7 @@ pub(crate) fn pairs(reader: &mut Reader<'_>, node: &mut Node) {
             node.value = Value::Map(entries);
         }
         other => {
-            let rule = format!("want a mapping or a list, found {}", other.describe());
+            let rule = format!("expected a mapping or a list, found {}", other.describe());
             node.value = Value::Wrong;
             reader.refuse(node.place, rule);
         }
@@ -39,7 +40,7 @@ pub(crate) fn pairs(reader: &mut Reader<'_>, node: &mut Node) {
 
 fn pair(reader: &mut Reader<'_>, item: &Node) -> Option<(String, Value)> {
     let Some(text) = item.as_text() else {
-        let rule = format!("want a text such as NAME=value, found {}", item.value.describe());
+        let rule = format!("expected a string such as NAME=value, found {}", item.value.describe());
         reader.refuse(item.place, rule);
         return None;
     };
@@ -48,13 +49,13 @@ fn pair(reader: &mut Reader<'_>, item: &Node) -> Option<(String, Value)> {
         None => (text, Value::Null),
     };
     if name.ends_with(char::is_whitespace) {
-        reader.refuse(item.place, format!("there is a space between {:?} and =", name.trim_end()));
+        reader.refuse(item.place, format!("unexpected space between {:?} and =", name.trim_end()));
         return None;
     }
     Some((name.to_owned(), value))
 }
 
-/// `[one, other]` as a mapping in which each has what `entry` says.
+/// Expands a list of names to a mapping whose values come from `entry`.
 fn named(reader: &mut Reader<'_>, node: &mut Node, entry: impl Fn(&Node) -> Value) {
     match &mut node.value {
         Value::Map(_) | Value::Null | Value::Wrong => {}
@@ -63,7 +64,7 @@ fn named(reader: &mut Reader<'_>, node: &mut Node, entry: impl Fn(&Node) -> Valu
             for item in std::mem::take(items) {
                 let Some(name) = item.as_text().map(str::to_owned) else {
                     let found = item.value.describe();
-                    reader.refuse(item.place, format!("want a name, found {found}"));
+                    reader.refuse(item.place, format!("expected a name, found {found}"));
                     continue;
                 };
                 let value = entry(&item);
@@ -72,19 +73,19 @@ fn named(reader: &mut Reader<'_>, node: &mut Node, entry: impl Fn(&Node) -> Valu
             node.value = Value::Map(entries);
         }
         other => {
-            let rule = format!("want a mapping or a list, found {}", other.describe());
+            let rule = format!("expected a mapping or a list, found {}", other.describe());
             node.value = Value::Wrong;
             reader.refuse(node.place, rule);
         }
     }
 }
 
-/// Networks and models of a service.
+/// Expands a list of network or model names to a mapping with null values.
 pub(crate) fn names(reader: &mut Reader<'_>, node: &mut Node) {
     named(reader, node, |_| Value::Null);
 }
 
-/// `depends_on: [db]`
+/// Expands `depends_on: [db]` to required `service_started` dependencies.
 pub(crate) fn dependencies(reader: &mut Reader<'_>, node: &mut Node) {
     named(reader, node, |item| {
         let started = Value::Text("service_started".to_owned());
@@ -94,7 +95,7 @@ pub(crate) fn dependencies(reader: &mut Reader<'_>, node: &mut Node) {
     });
 }
 
-/// One alone is a list of one.
+/// Wraps a single string in a list.
 pub(crate) fn alone(_: &mut Reader<'_>, node: &mut Node) {
     if let Value::Text(_) = node.value {
         let value = std::mem::replace(&mut node.value, Value::Null);
@@ -102,7 +103,7 @@ pub(crate) fn alone(_: &mut Reader<'_>, node: &mut Node) {
     }
 }
 
-/// A variable that is not set is no item.
+/// Wraps a single string in a list and drops empty items, which result from unset variables.
 pub(crate) fn present(reader: &mut Reader<'_>, node: &mut Node) {
     alone(reader, node);
     if let Value::List(items) = &mut node.value {
@@ -110,7 +111,7 @@ pub(crate) fn present(reader: &mut Reader<'_>, node: &mut Node) {
     }
 }
 
-/// `curl -f localhost` is for a shell.
+/// Expands a health check string to `["CMD-SHELL", string]`.
 pub(crate) fn health_test(_: &mut Reader<'_>, node: &mut Node) {
     if let Value::Text(line) = &node.value {
         let words = ["CMD-SHELL", line].map(|word| Node::text(node.place, word));
@@ -118,20 +119,20 @@ pub(crate) fn health_test(_: &mut Reader<'_>, node: &mut Node) {
     }
 }
 
-/// `gpus: all`
+/// Expands `gpus: all` to a device request.
 pub(crate) fn gpus(reader: &mut Reader<'_>, node: &mut Node) {
     if let Value::Text(text) = &node.value {
         if text == "all" {
             node.value = Value::List(vec![Node::map(node.place, [])]);
         } else {
             reader
-                .refuse(node.place, format!("{text:?} is unknown; want all, or a list of devices"));
+                .refuse(node.place, format!("invalid value {text:?}: expected all, or a list of devices"));
             node.value = Value::Wrong;
         }
     }
 }
 
-/// `count: all`, which is also meant where nothing is said, is -1.
+/// Replaces `count: all` with -1, which is also the default without `device_ids`.
 pub(crate) fn device_request(_: &mut Reader<'_>, node: &mut Node) {
     let place = node.place;
     let Value::Map(entries) = &mut node.value else { return };
@@ -145,7 +146,7 @@ pub(crate) fn device_request(_: &mut Reader<'_>, node: &mut Node) {
     }
 }
 
-/// `SOURCE[:TARGET[:PERMISSIONS]]`
+/// Expands a device in the form `SOURCE[:TARGET[:PERMISSIONS]]`.
 pub(crate) fn device(reader: &mut Reader<'_>, node: &mut Node) {
     let Value::Text(text) = &node.value else { return };
     let parts: Vec<&str> = text.split(':').collect();
@@ -154,7 +155,7 @@ pub(crate) fn device(reader: &mut Reader<'_>, node: &mut Node) {
         [source, target] => (source, target, "rwm"),
         [source, target, permissions] => (source, target, permissions),
         _ => {
-            reader.refuse(node.place, format!("{text:?} is not SOURCE[:TARGET[:PERMISSIONS]]"));
+            reader.refuse(node.place, format!("invalid device {text:?}: expected SOURCE[:TARGET[:PERMISSIONS]]"));
             node.value = Value::Wrong;
             return;
         }
@@ -164,14 +165,14 @@ pub(crate) fn device(reader: &mut Reader<'_>, node: &mut Node) {
     node.value = Node::map(node.place, entries).value;
 }
 
-/// Where a secret is in the container.
+/// Returns a secret's path in the container, used as its merge key.
 pub(crate) fn secret_target(node: &Node) -> String {
     target(node, "/run/secrets")
 }
 
-/// Where a config is in the container.
+/// Returns a config's path or variable name in the container, used as its merge key.
 pub(crate) fn config_target(node: &Node) -> String {
-    // A variable of that name may be beside a file of that name.
+    // The `=` distinguishes a variable from a file with the same name.
     node.text_of("x-shoal-env").map_or_else(|| target(node, ""), |name| format!("{name}="))
 }
 

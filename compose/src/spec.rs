@@ -1,5 +1,5 @@
-//! The compose specification as a table: each attribute with what may stand there, how files are
-//! merged in it, and how it is printed. Everything that reads, merges or prints goes by it.
+//! The Compose Specification as a schema: each attribute's type, merge rule and print rule. It
+//! drives normalization, merging and printing.
 
 mod build;
 mod deploy;
@@ -12,77 +12,79 @@ use crate::value_error::ValueError;
 use service::SERVICE;
 use top_level::{CONFIG, MODEL, NETWORK, SECRET, VOLUME};
 
-/// What may stand at a place.
+/// The type of a value in the schema.
 #[derive(Clone, Copy)]
 pub(crate) enum Kind {
-    /// Anything; it stays as it is.
+    /// Any value, kept unchanged.
     Any,
-    /// As it is written, be it a number.
+    /// A string. Numbers are kept as written.
     Text,
-    /// A text that is something where it is empty too.
+    /// A string for which empty does not mean unset.
     Content,
-    /// Of a label: nothing is an empty text.
+    /// A label value. Null becomes an empty string.
     Value,
-    /// Of a variable: nothing is what it is outside.
+    /// A variable value. Null inherits the value from the environment.
     Variable,
-    /// A text that keeps a rule.
+    /// A string validated by the given function.
     Checked(fn(&str) -> Result<(), ValueError>),
     Bool,
     Whole,
-    /// A whole number, 0 or more.
+    /// A non-negative integer.
     Count,
     Fraction,
     Bytes,
     Duration,
-    /// Of a file.
+    /// A file mode.
     Mode,
     Choice(&'static [&'static str]),
-    /// Of the host; relative ones are from the project's folder.
+    /// A host path. Relative paths are resolved against the project directory.
     Path,
-    /// A folder of the host, or the address of what an image is built from.
+    /// A build context: a host directory or a URL.
     Context,
-    /// A command line, or its words. The last file that has one has it alone.
+    /// A command, as a string or a list. A later file replaces it entirely.
     Words,
     List(&'static Kind, Same),
-    /// By names that the file gives.
+    /// A mapping with user-defined keys.
     Map(&'static Kind),
     Record(&'static [Attribute]),
-    /// A record that only goes over another with the same of this attribute.
+    /// A record that is replaced instead of merged if the named attribute differs.
     RecordOf(&'static str, &'static [Attribute]),
-    /// A text alone is this attribute of what follows.
+    /// A record for which a bare string is shorthand for the named attribute.
     Named(&'static str, &'static Kind),
-    /// Has a short form.
+    /// A value with a short syntax, expanded by the given function.
     Short(Expand, &'static Kind),
-    /// A scalar, or a mapping; a mapping goes over one, and all else stands alone.
+    /// A scalar or a mapping. Two mappings are merged; otherwise the later value wins.
     Either(&'static Kind, &'static Kind),
 }
 
-/// Which items of a list are the same, so that the later one stands in the place of the earlier.
+/// The identity of list items during a merge. A later item replaces an earlier one with the same
+/// key.
 #[derive(Clone, Copy)]
 pub(crate) enum Same {
-    /// Those that say just the same in two files. What one file says twice is meant.
+    /// The entire value, compared across files. Duplicates within the first file are kept.
     Whole,
-    /// Those with the same text before a `=`.
+    /// The text before `=`.
     Name,
-    /// Those with the same text here.
+    /// The value of the named attribute.
     Of(&'static str),
-    /// Those with the same text here, which are merged. Those that the later file lacks are gone.
+    /// The value of the named attribute. Matching items are merged, and items missing from the
+    /// later file are dropped.
     Merged(&'static str),
-    /// Those with the same text; they are in no order.
+    /// The string itself. The list is unordered.
     Text,
     By(fn(&Node) -> String),
 }
 
-/// When an attribute is printed.
+/// The condition under which an attribute is printed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Show {
-    /// When it is not what it would be anyway: false, 0 or empty.
+    /// Printed unless false, 0 or empty.
     Told,
-    /// When it is there.
+    /// Printed if set.
     There,
-    /// Also when it is not there.
+    /// Printed even if unset.
     Always,
-    /// When it is false.
+    /// Printed only if false.
     Denied,
 }
 
@@ -90,7 +92,7 @@ pub(crate) struct Attribute {
     pub(crate) name: &'static str,
     pub(crate) kind: Kind,
     pub(crate) show: Show,
-    /// What it stands in is nothing without it; and what to write, if that is not plain.
+    /// `Some` if the attribute is required, with an optional hint about the expected value.
     pub(crate) needed: Option<&'static str>,
 }
 
@@ -118,17 +120,17 @@ const fn denied(name: &'static str, kind: Kind) -> Attribute {
     Attribute { name, kind, show: Show::Denied, needed: None }
 }
 
-/// Any number of texts.
+/// A list of strings.
 const TEXTS: Kind = Kind::List(&Kind::Text, Same::Whole);
-/// Texts of which each is there once.
+/// A list of unique strings.
 const SET: Kind = Kind::List(&Kind::Text, Same::Name);
-/// `NAME: value`, or `NAME=value` in a list.
+/// A `NAME: value` mapping or a list of `NAME=value` strings.
 const LABELS: Kind = Kind::Short(short_syntax::pairs, &Kind::Map(&Kind::Value));
 const VARIABLES: Kind = Kind::Short(short_syntax::pairs, &Kind::Map(&Kind::Variable));
-/// Those that may come from variables without a value, where Docker passes over an empty one.
+/// A list of strings in which empty items, as from unset variables, are skipped as in Docker.
 const GIVEN: Kind = Kind::Short(short_syntax::present, &TEXTS);
 const GIVEN_SET: Kind = Kind::Short(short_syntax::present, &SET);
-/// Options that something else understands.
+/// Free-form driver options.
 const OPTIONS: Kind = Kind::Map(&Kind::Value);
 
 pub(crate) const TOP: Kind = Kind::Record(&[
@@ -149,7 +151,7 @@ const INCLUDE: &[Attribute] = &[
     a("project_directory", Kind::Path),
 ];
 
-/// Shoal's own attributes, each with where it has a meaning.
+/// Shoal's extension attributes and where each is valid.
 pub(crate) const EXTENSIONS: &[(&str, &str)] = &[
     ("x-shoal-affinity", "deploy.placement"),
     ("x-shoal-anti-affinity", "deploy.placement"),
@@ -166,14 +168,14 @@ pub(crate) const EXTENSIONS: &[(&str, &str)] = &[
 ];
 
 impl Kind {
-    /// Whether an attribute with this value says nothing: Compose takes an empty text for none, as in
-    /// `restart: ${RESTART-}`.
+    /// Returns whether `value` counts as unset. Docker Compose treats an empty string that way, as
+    /// in `restart: ${RESTART-}`.
     pub(crate) fn is_unsaid(&self, value: &Value) -> bool {
         let is_text = matches!(self, Self::Text | Self::Checked(_) | Self::Path | Self::Context);
         is_text && matches!(value, Value::Text(text) if text.is_empty())
     }
 
-    /// Whether it is a mapping that has this attribute.
+    /// Returns whether this is a record with an attribute called `name`.
     pub(crate) fn has(&self, name: &str) -> bool {
         match *self {
             Self::Record(attributes) | Self::RecordOf(_, attributes) => {
@@ -184,7 +186,7 @@ impl Kind {
         }
     }
 
-    /// What stands under a name of it.
+    /// Returns the type of the value under the key `name`.
     pub(crate) fn child(&self, name: &str) -> Option<&'static Self> {
         match *self {
             Self::Record(attributes) | Self::RecordOf(_, attributes) => {
@@ -197,7 +199,7 @@ impl Kind {
     }
 }
 
-/// Tables are in the order of the alphabet.
+/// Finds an attribute by binary search. `attributes` must be sorted by name.
 pub(crate) fn attribute(
     attributes: &'static [Attribute],
     name: &str,
@@ -224,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn attributes_are_in_order_so_that_they_are_found() {
+    fn attribute_tables_are_sorted() {
         check(&TOP);
     }
 }

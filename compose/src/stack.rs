@@ -1,4 +1,4 @@
-//! What a project asks of the cluster. What it can't do yet is refused here, each thing at its place.
+//! Converts a project to a stack spec, reporting each unsupported feature with its source location.
 
 mod build;
 mod driver_opts;
@@ -23,45 +23,46 @@ use crate::diagnostic::{Diagnostic, Log};
 use crate::tree::{Node, Place, Value};
 use crate::{Project, service};
 
-/// A project as the cluster takes it.
+/// A compose project converted for deployment.
 #[derive(Debug, Clone)]
 pub struct Stack {
-    /// Without the data that are in files.
+    /// The stack spec, without the contents of file-based secrets and configs.
     pub spec: StackSpec,
-    /// Where those data are, for the caller to read.
+    /// Secret and config files that the caller must read into the spec.
     pub files: Vec<PayloadFile>,
-    /// What services mount of the project's own files, for the caller to find a way for.
+    /// Bind-mounted project files that the caller must make available to the nodes.
     pub paths: Vec<ProjectPath>,
-    /// What images are built from, for the caller to have them built.
+    /// Images that the caller must build.
     pub builds: Vec<ServiceBuild>,
-    /// What the user should know although it is no error.
+    /// Warnings to show to the user.
     pub warnings: Vec<Diagnostic>,
-    /// What it was made of.
+    /// The source project.
     pub(crate) project: Project,
 }
 
 impl Stack {
-    /// The value that a variable has outside the files, for whoever looks at those of Compose.
+    /// Returns a variable from the project's environment, such as a `COMPOSE_*` setting.
     #[must_use]
     pub fn variable(&self, name: &str) -> Option<&str> {
         self.project.environments.own.get(name).map(String::as_str)
     }
 
-    /// The first of the files that it was made of, as the user gave it.
+    /// Returns the path of the first compose file, as specified by the user.
     #[must_use]
     pub fn first_file(&self) -> &str {
         &self.project.log.source(0).path
     }
 
-    /// Paths of the host's that services mount to write to, each with the service's name; also of those whose profiles
-    /// are not active, which may run all the same.
+    /// Returns `(host path, service name)` for each writable host mount. Services with inactive
+    /// profiles are included because they may still be running.
     #[must_use]
     pub fn written_paths(&self) -> Vec<(String, String)> {
         written(&self.project)
     }
 
-    /// What the cluster has against it, shown at the line with the last of those keys that a file has:
-    /// `services/web/ports`. None when none has any.
+    /// Maps an error from the cluster to a source location. `place` is a key path such as
+    /// `services/web/ports`, and the deepest key present in the files is used. Returns `None` if no
+    /// key is present.
     #[must_use]
     pub fn diagnostic(&self, place: &str, rule: &str) -> Option<Diagnostic> {
         let mut node = Some(&self.project.root);
@@ -80,35 +81,35 @@ impl Stack {
     }
 }
 
-/// What services refer to, by the keys of the project.
+/// Lookup tables for the resources that services reference, keyed as in the compose file.
 pub(crate) struct Names<'a> {
     project: &'a Project,
-    /// Those that the stack makes.
+    /// Networks that the stack creates.
     pub(crate) networks: BTreeMap<String, NetworkSpec>,
     pub(crate) volumes: BTreeMap<String, Volume>,
-    /// Services whose end others wait for.
+    /// Services that others wait for with `service_completed_successfully`.
     awaited: BTreeSet<&'a str>,
-    /// Full names.
+    /// Cluster-wide secret names.
     secrets: BTreeMap<String, String>,
     configs: BTreeMap<String, String>,
 }
 
-/// What a service must know of a volume.
+/// The properties of a top-level volume that its mounts need.
 pub(crate) struct Volume {
-    /// On the node.
+    /// Name of the volume on the node.
     pub(crate) name: String,
     pub(crate) movable: bool,
-    /// None for one that was made elsewhere.
+    /// Creation options, or `None` for an external volume.
     pub(crate) options: Option<VolumeOptions>,
 }
 
 impl Names<'_> {
-    /// A service's name in the cluster.
+    /// Returns a service's cluster-wide name, `PROJECT_SERVICE`.
     pub(crate) fn full(&self, service: &str) -> String {
         format!("{}_{service}", self.project.name)
     }
 
-    /// What a service's image is called when only its build is known.
+    /// Returns the default image name for a service that has only `build`.
     pub(crate) fn built(&self, service: &str) -> String {
         self.project.built(service)
     }
@@ -117,13 +118,13 @@ impl Names<'_> {
         self.project.root.get("services")?.get(name)
     }
 
-    /// The service whose container is called so.
+    /// Returns the service with the given `container_name`.
     pub(crate) fn contained(&self, container: &str) -> Option<&str> {
         let is_it = |service: &Node| service.text_of("container_name") == Some(container);
         self.project.services().find(|(_, one)| is_it(one)).map(|(key, _)| key.name.as_str())
     }
 
-    /// The text of a seccomp profile that a service names.
+    /// Returns the contents of a seccomp profile, or the error from reading it.
     pub(crate) fn profile(&self, file: &str) -> Result<&str, &SeccompFileError> {
         match self.project.seccomp.get(file) {
             Some(Ok(text)) => Ok(text),
@@ -136,18 +137,18 @@ impl Names<'_> {
         self.service(name).is_some()
     }
 
-    /// Whether a service is a job that runs when it is due.
+    /// Returns whether the service is a scheduled job.
     pub(crate) fn is_scheduled(&self, name: &str) -> bool {
         let schedule = self.service(name).and_then(|service| service.get("x-shoal-schedule"));
         schedule.is_some_and(|schedule| schedule.value != Value::Null)
     }
 
-    /// Whether another service waits for this one's end.
+    /// Returns whether another service waits for this service to complete.
     pub(crate) fn is_awaited(&self, name: &str) -> bool {
         self.awaited.contains(name)
     }
 
-    /// Whether a service says that nobody looks at its health.
+    /// Returns whether the service disables its health check.
     pub(crate) fn is_unchecked(&self, name: &str) -> bool {
         let check = self.service(name).and_then(|service| service.get("healthcheck"));
         check.is_some_and(|check| {
@@ -156,12 +157,12 @@ impl Names<'_> {
         })
     }
 
-    /// The full name of a secret or config.
+    /// Returns the cluster-wide name of a secret or config.
     pub(crate) fn payload(&self, kind: PayloadKind, key: &str) -> Option<&str> {
         let names = match kind {
             PayloadKind::Secret => &self.secrets,
             PayloadKind::Config => &self.configs,
-            // Nobody gives them names.
+            // Compose files cannot declare these kinds.
             PayloadKind::Files
             | PayloadKind::Login
             | PayloadKind::ServiceLogin
@@ -173,12 +174,12 @@ impl Names<'_> {
     }
 }
 
-/// What the cluster is asked for, and what the caller has to do for it before.
+/// A stack spec and the work that the caller must do before deploying it.
 pub(crate) struct Read {
     pub(crate) spec: StackSpec,
-    /// Files that have data of it.
+    /// Secret and config files to read.
     pub(crate) files: Vec<PayloadFile>,
-    /// Those that are to be mounted.
+    /// Project files to mount.
     pub(crate) paths: Vec<ProjectPath>,
     pub(crate) builds: Vec<ServiceBuild>,
 }
@@ -208,7 +209,7 @@ pub(crate) fn read(project: &Project, log: &mut Log) -> Read {
         secrets: secrets_configs::names(&secrets),
         configs: secrets_configs::names(&configs),
     };
-    // They are large: there is no place for some that nobody has.
+    // Service specs are large, so avoid spare capacity.
     let mut services = Vec::with_capacity(project.services().count());
     for (key, node) in project.services().filter(|(_, node)| node.as_map().is_some()) {
         if log.is_full() {
@@ -220,8 +221,8 @@ pub(crate) fn read(project: &Project, log: &mut Log) -> Read {
     let all = project.root.get("services").unwrap_or(&project.root);
     if project.services().next().is_none() && all.value != Value::Wrong {
         let rule = match project.inactive.is_empty() {
-            true => "there is none; a stack has at least one service",
-            false => "none is left without its profile; name one with --profile",
+            true => "none defined; a stack needs at least one service",
+            false => "all services are disabled by profiles; enable one with --profile",
         };
         log.error(all.place, format!("services: {rule}"));
     }
@@ -244,22 +245,22 @@ pub(crate) fn read(project: &Project, log: &mut Log) -> Read {
     let paths = project_path::read(project, &services, log);
     let builds = build::read(project, &services, log);
     let name = project.name.clone();
-    // Whoever has read the files knows where they are.
+    // The caller knows where the files came from and fills this in.
     let source = String::new();
     let inactive = project.inactive.keys().map(|key| names.full(&key.name)).collect();
     let spec = StackSpec { name, services, networks, volumes, payloads, source, inactive };
     Read { spec, files, paths, builds }
 }
 
-/// The services whose end a service waits for.
+/// Returns the dependencies of `service` that have the condition `service_completed_successfully`.
 fn awaited_by(service: &Node) -> impl Iterator<Item = &str> {
     let all = service.get("depends_on").and_then(Node::as_map).into_iter().flatten();
     let is_end = |on: &Node| on.text_of("condition") == Some("service_completed_successfully");
     all.filter(move |(_, on)| is_end(on)).map(|(key, _)| key.name.as_str())
 }
 
-/// What the stack makes has a name of its own in the cluster. Two may be the same that was made elsewhere,
-/// or the same volume.
+/// Reports networks, secrets or configs with the same cluster-wide name, unless both are external.
+/// Volumes may share a name.
 fn check_names(project: &Project, log: &mut Log) {
     for kind in ["networks", "secrets", "configs"] {
         let mut seen: BTreeMap<&str, (&str, bool)> = BTreeMap::new();
@@ -268,7 +269,7 @@ fn check_names(project: &Project, log: &mut Log) {
             let is_external = node.is_true("external");
             match seen.insert(name, (&key.name, is_external)) {
                 Some((other, other_is)) if !(is_external && other_is) => {
-                    let rule = format!("{name:?} is the name of {kind}.{other} too");
+                    let rule = format!("{name:?} is already used by {kind}.{other}");
                     log.error(key.place, format!("{kind}.{}.name: {rule}", key.name));
                 }
                 _ => {}
@@ -277,7 +278,7 @@ fn check_names(project: &Project, log: &mut Log) {
     }
 }
 
-/// People would reach one of the two.
+/// Reports duplicate container names, which would be ambiguous.
 fn check_container_names(project: &Project, log: &mut Log) {
     let mut seen: BTreeMap<&str, &str> = BTreeMap::new();
     for (key, service) in project.services() {
@@ -285,12 +286,13 @@ fn check_container_names(project: &Project, log: &mut Log) {
         let Some(name) = node.as_text().filter(|name| !name.is_empty()) else { continue };
         if let Some(other) = seen.insert(name, &key.name) {
             let at = format!("services.{}.container_name", key.name);
-            log.error(node.place, format!("{at}: {name:?} is the name of {other}'s container"));
+            log.error(node.place, format!("{at}: {name:?} is already used by service {other}"));
         }
     }
 }
 
-/// A port of the nodes is one service's; in host mode it may be another's on another node.
+/// Reports conflicting published ports. Services may share a host-mode port because they can run on
+/// different nodes.
 fn check_ports(project: &Project, services: &[StackService], log: &mut Log) {
     const MOST_COMPARED: usize = 64;
     let place = |name: &str| -> Option<Place> {
@@ -305,7 +307,7 @@ fn check_ports(project: &Project, services: &[StackService], log: &mut Log) {
                 true => other.host_ip == port.host_ip,
                 false => other.excludes(port),
             };
-            // The managers compare them all.
+            // Bound the work here. The managers perform the full check.
             let other = earlier.iter().take(MOST_COMPARED).find(clashes).map(|(owner, _)| *owner);
             earlier.push((&service.name, port));
             if let Some(other) = other {

@@ -1,5 +1,4 @@
-//! A compose file as a tree whose nodes know where they stand, and how they go over what files
-//! before say.
+//! The syntax tree of a compose file. Each node has a source location and a merge tag.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -7,7 +6,7 @@ use std::hash::{Hash, Hasher};
 
 use indexmap::IndexMap;
 
-/// A place in one of the files that were read; lines and columns from 1.
+/// A location in a loaded file. Lines and columns are 1-based.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) struct Place {
     pub(crate) file: u32,
@@ -15,39 +14,39 @@ pub(crate) struct Place {
     pub(crate) column: u32,
 }
 
-/// Bytes that weigh as much as a node.
+/// Number of bytes that count as one node toward the project size limit.
 const BYTES_OF_A_NODE: usize = 128;
 
-/// What so many bytes weigh, in nodes.
+/// Converts a byte count to its weight in nodes.
 pub(crate) fn weight_of(bytes: usize) -> usize {
     bytes / BYTES_OF_A_NODE
 }
 
-/// What a node asks of the merge (compose specification, "Merge").
+/// A node's merge behavior (Compose Specification, "Merge").
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Tag {
     #[default]
     Merged,
-    /// `!reset`: nothing is there, whatever files before say.
+    /// `!reset`: removes the value set by earlier files.
     Reset,
-    /// `!override`: it stands for itself.
+    /// `!override`: replaces the earlier value instead of merging with it.
     Override,
 }
 
-/// What is known of how a node was read, which no file says.
+/// Provenance of a node, recorded during loading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Origin {
     #[default]
     Any,
-    /// The source of a bind mount is the project's and not any host's: it was written as a relative path, or is in
-    /// the project's folder.
+    /// A bind source that belongs to the project: it was written as a relative path or is inside
+    /// the project directory.
     Project,
-    /// With what number a service, secret or config of an included project finds the variables that it is read
-    /// with later.
+    /// A service, secret or config from an included project, with the index of that project's
+    /// environment.
     Environment(usize),
 }
 
-/// A value and where it stands.
+/// A value with its source location.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Node {
     pub(crate) place: Place,
@@ -56,11 +55,11 @@ pub(crate) struct Node {
     pub(crate) value: Value,
 }
 
-/// A scalar that is not quoted has the type that YAML 1.2's core schema gives it.
+/// A YAML value. Unquoted scalars are typed by the YAML 1.2 core schema.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Value {
     Null,
-    /// Something that can't be read; the log says why.
+    /// An invalid value whose error has already been logged.
     Wrong,
     Bool(bool),
     /// As written, until [`crate::normalize`] has seen what it is for.
@@ -70,10 +69,10 @@ pub(crate) enum Value {
     Map(Map),
 }
 
-/// In the order of the file.
+/// A mapping that preserves file order.
 pub(crate) type Map = IndexMap<Key, Node>;
 
-/// Found by its name alone.
+/// A mapping key. Equality and hashing use only the name.
 #[derive(Debug, Clone)]
 pub(crate) struct Key {
     pub(crate) place: Place,
@@ -90,7 +89,7 @@ impl Eq for Key {}
 
 impl Hash for Key {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        // As a `str` does, which keys are looked up by.
+        // Must hash like `str`, which is used for lookups.
         self.name.as_str().hash(state);
     }
 }
@@ -110,14 +109,14 @@ impl Node {
         Self::new(place, Value::Text(text.into()))
     }
 
-    /// A mapping of what is given, all at one place.
+    /// Creates a mapping whose keys and values all have the same location.
     pub(crate) fn map(place: Place, entries: impl IntoIterator<Item = (String, Value)>) -> Self {
         let entries = entries.into_iter();
         let entries = entries.map(|(name, value)| (Key { place, name }, Self::new(place, value)));
         Self::new(place, Value::Map(entries.collect()))
     }
 
-    /// The nodes right below it.
+    /// Returns the node's direct children.
     pub(crate) fn children_mut(&mut self) -> Box<dyn Iterator<Item = &mut Self> + '_> {
         match &mut self.value {
             Value::List(items) => Box::new(items.iter_mut()),
@@ -126,7 +125,7 @@ impl Node {
         }
     }
 
-    /// How much it is, with what is below it: nodes, of which a long text is several.
+    /// Returns the size of this subtree in nodes. A long string counts as several nodes.
     pub(crate) fn weight(&self) -> usize {
         let entry = |(key, node): (&Key, &Self)| weight_of(key.name.len()) + node.weight();
         let own: usize = match &self.value {
@@ -138,7 +137,7 @@ impl Node {
         1 + own
     }
 
-    /// Whether both say the same, wherever they stand.
+    /// Compares two nodes by value, ignoring source locations.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         match (&self.value, &other.value) {
             (Value::List(own), Value::List(others)) => {
@@ -155,7 +154,7 @@ impl Node {
         }
     }
 
-    /// The same text for all that say the same, wherever they stand.
+    /// Returns a canonical string that is identical for nodes with equal values.
     pub(crate) fn said(&self) -> String {
         match &self.value {
             Value::List(items) => {
@@ -185,7 +184,7 @@ impl Node {
         }
     }
 
-    /// The mapping under a name of a mapping; a new one where nothing is.
+    /// Returns the mapping under `name`, creating it if it is missing or null.
     pub(crate) fn below(&mut self, name: &str) -> Option<&mut Map> {
         let place = self.place;
         let entries = self.as_map_mut()?;
@@ -197,7 +196,7 @@ impl Node {
         node.as_map_mut()
     }
 
-    /// Gives a mapping what it has where the file does not say it.
+    /// Sets the entry `name` if it is missing or null.
     pub(crate) fn usual(&mut self, name: &str, value: impl FnOnce() -> Value) {
         let place = self.place;
         let Some(entries) = self.as_map_mut() else { return };
@@ -214,7 +213,7 @@ impl Node {
         }
     }
 
-    /// The text of a text or number.
+    /// Returns the text of a string or number.
     pub(crate) fn as_text(&self) -> Option<&str> {
         match &self.value {
             Value::Text(text) | Value::Number(text) => Some(text),
@@ -222,7 +221,7 @@ impl Node {
         }
     }
 
-    /// What stands under a name of a mapping, if anything.
+    /// Returns the value under `name`, unless it is missing or null.
     pub(crate) fn get(&self, name: &str) -> Option<&Self> {
         self.as_map()?.get(name).filter(|node| node.value != Value::Null)
     }
@@ -244,9 +243,9 @@ impl Value {
     pub(crate) fn describe(&self) -> &'static str {
         match self {
             Self::Null | Self::Wrong => "nothing",
-            Self::Bool(_) => "true or false",
+            Self::Bool(_) => "a boolean",
             Self::Number(_) => "a number",
-            Self::Text(_) => "a text",
+            Self::Text(_) => "a string",
             Self::List(_) => "a list",
             Self::Map(_) => "a mapping",
         }

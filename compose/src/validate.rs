@@ -1,4 +1,4 @@
-//! Whether a project fits together: what is named is there, and nothing says two things at once.
+//! Validates a merged project: references must resolve and attributes must not conflict.
 
 mod conflict;
 mod cycle;
@@ -13,7 +13,7 @@ use crate::spec::{Kind, TOP};
 use crate::tree::{Map, Node, Place, Value};
 pub(crate) use cycle::{Edges, cycles};
 
-/// A rule that each service keeps.
+/// A validation rule applied to every service.
 type Rule = fn(&Checker<'_>, &str, &Node, &mut Log);
 
 const RULES: &[Rule] = &[
@@ -42,14 +42,14 @@ struct Checker<'a> {
 }
 
 impl<'a> Checker<'a> {
-    /// All of a kind, such as `networks`.
+    /// Returns the top-level section `kind`, such as `networks`.
     fn all(&self, kind: &str) -> Option<&'a Map> {
         self.project.get(kind)?.as_map()
     }
 
     fn has(&self, kind: &str, name: &str) -> bool {
         match self.project.get(kind).map(|all| &all.value) {
-            // What is in it nobody knows.
+            // The section is invalid and already reported. Avoid follow-on errors.
             Some(Value::Wrong) => true,
             Some(Value::Map(all)) => all.contains_key(name),
             _ => false,
@@ -69,7 +69,7 @@ pub(crate) fn check(project: &Node, inactive: &Map, log: &mut Log) {
             checker.all(kind).into_iter().flat_map(Map::keys).filter(|key| !is_key(&key.name))
         {
             let one = kind.trim_end_matches('s');
-            let rule = format!("a {one}'s name has letters, digits, '.', '_' and '-'");
+            let rule = format!("a {one} name may contain only letters, digits, '.', '_' and '-'");
             log.error(key.place, format!("{kind}: {:?}: {rule}", key.name));
         }
     }
@@ -81,7 +81,7 @@ pub(crate) fn check(project: &Node, inactive: &Map, log: &mut Log) {
     cycle::check(&checker, log);
 }
 
-/// Where a mapping lacks what it is nothing without.
+/// Recursively reports missing required attributes.
 fn needed(kind: &'static Kind, at: &str, node: &Node, log: &mut Log) {
     match (kind, &node.value) {
         (Kind::Short(_, kind) | Kind::Named(_, kind) | Kind::Either(_, kind), _) => {
@@ -109,10 +109,10 @@ fn needed(kind: &'static Kind, at: &str, node: &Node, log: &mut Log) {
                         let Some(want) = attribute.needed else { continue };
                         let want = match attribute.kind {
                             Kind::Choice(known) => {
-                                format!("; want {}", any_of(known.iter().copied()))
+                                format!("; expected {}", any_of(known.iter().copied()))
                             }
                             _ if want.is_empty() => String::new(),
-                            _ => format!("; want {want}"),
+                            _ => format!("; expected {want}"),
                         };
                         log.error(node.place, format!("{}: is missing{want}", below()));
                     }
@@ -123,7 +123,7 @@ fn needed(kind: &'static Kind, at: &str, node: &Node, log: &mut Log) {
     }
 }
 
-/// Whether there may be mappings in it.
+/// Returns whether a value of this kind can contain mappings.
 fn is_deep(kind: &Kind) -> bool {
     match kind {
         Kind::Short(_, kind) | Kind::Map(kind) | Kind::List(kind, _) => is_deep(kind),
@@ -132,7 +132,7 @@ fn is_deep(kind: &Kind) -> bool {
     }
 }
 
-/// An error for a name that nothing has.
+/// Reports a reference to an undefined name and suggests a close match, if any.
 fn unknown<'n>(
     log: &mut Log,
     place: Place,
@@ -141,7 +141,7 @@ fn unknown<'n>(
     known: impl Iterator<Item = &'n str>,
     rule: &str,
 ) {
-    // A long list of names is not searched for each of many.
+    // Skip the expensive suggestion search once the error limit is reached.
     if log.is_full() {
         return;
     }
@@ -150,5 +150,5 @@ fn unknown<'n>(
         None if rule.is_empty() => String::new(),
         None => format!("; {rule}"),
     };
-    log.error(place, format!("{at}: there is no {kind} {name:?}{rule}"));
+    log.error(place, format!("{at}: undefined {kind} {name:?}{rule}"));
 }

@@ -1,22 +1,22 @@
-//! The variables that files name, for people who want to know what they can set.
+//! Lists the variables that compose files reference, so that users can see what they can set.
 
 use std::collections::BTreeMap;
 
 use crate::interpolate::{MAX_DEPTH, closing, name_length};
 use crate::tree::{Node, Value};
 
-/// What a file says of a variable, where it first names it.
+/// A variable, as described by its first reference.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Variable {
-    /// It must be set.
+    /// Whether the variable must be set (`${NAME:?}`).
     pub is_required: bool,
-    /// Stands for it when it is not set.
+    /// Value used if the variable is unset (`${NAME:-default}`).
     pub default: String,
-    /// Stands for it when it is set.
+    /// Value used if the variable is set (`${NAME:+alternate}`).
     pub alternate: String,
 }
 
-/// Adds those of a tree whose variables are not replaced yet.
+/// Adds the variables referenced in an uninterpolated tree to `found`.
 pub(crate) fn collect(node: &Node, found: &mut BTreeMap<String, Variable>) {
     match &node.value {
         Value::Text(text) => of(text, found, 0),
@@ -27,7 +27,7 @@ pub(crate) fn collect(node: &Node, found: &mut BTreeMap<String, Variable>) {
 }
 
 fn of(text: &str, found: &mut BTreeMap<String, Variable>, depth: usize) {
-    // Whoever replaces them refuses more.
+    // Interpolation rejects deeper nesting.
     if depth > MAX_DEPTH {
         return;
     }
@@ -40,7 +40,7 @@ fn of(text: &str, found: &mut BTreeMap<String, Variable>, depth: usize) {
         }
         let inner = match rest.strip_prefix('{').map(|inner| (inner, closing(inner))) {
             Some((inner, Some(end))) => Some(&inner[..end]),
-            // It is refused as a whole.
+            // Interpolation rejects the entire value.
             Some((_, None)) => return,
             None => None,
         };

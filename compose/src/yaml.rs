@@ -1,4 +1,4 @@
-//! YAML as a tree whose nodes know their place. Anchors, aliases and merge keys are resolved here.
+//! Parses YAML into a tree with source locations, resolving anchors, aliases and merge keys.
 
 mod tab_indent;
 
@@ -12,18 +12,17 @@ use crate::diagnostic::Log;
 use crate::number;
 use crate::tree::{Key, Map, Node, Place, Tag, Value};
 
-/// Of a node below the root, aliases replaced. What walks the tree calls itself so many times.
+/// Maximum nesting depth after alias expansion. Bounds the recursion of all tree traversals.
 const MAX_DEPTH: usize = 100;
-/// Of a file: each goes over all of those before.
+/// Maximum number of documents per file. Each one is merged with all earlier documents.
 const MAX_DOCUMENTS: usize = 100;
 
-/// The documents of a file that have something in them; none, with an error in the log, when one can't
-/// be read.
+/// Returns the non-empty documents of a file. On a parse error, logs it and returns `None`.
 pub(crate) fn parse(file: u32, text: &str, log: &mut Log) -> Option<Vec<Node>> {
-    // Some editors put it first; it is no part of the text.
+    // Strip the byte order mark that some editors add.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let text = tab_indent::replace(text);
-    // A line that the file ends in has no end of its own, as in Compose.
+    // As in Docker Compose, a block scalar at the end of the file gets no implicit newline.
     let options = options! { block_scalar_eof_without_line_feed: true, emit_comments: false };
     let events = Parser::new_from_str_with_options(&text, options);
     let mut builder = Builder { events, file, anchors: BTreeMap::new(), log };
@@ -48,12 +47,12 @@ pub(crate) fn parse(file: u32, text: &str, log: &mut Log) -> Option<Vec<Node>> {
     }
 }
 
-/// What an alias stands for.
+/// An anchored node that aliases can refer to.
 struct Anchored {
     node: Node,
-    /// Levels below the node.
+    /// Number of levels below the node.
     height: usize,
-    /// Of the node with all below it.
+    /// Size of the subtree in nodes.
     weight: usize,
 }
 
@@ -76,16 +75,16 @@ impl<'i> Builder<'i, '_> {
             Err(error) => {
                 let mark = error.marker();
                 let place = self.place(mark.line(), mark.col());
-                self.log.error(place, format!("this is no YAML: {}", error.info()));
+                self.log.error(place, format!("invalid YAML: {}", error.info()));
                 None
             }
         }
     }
 
-    /// None, with an error, when so much more, down to this depth, is too much.
+    /// Enforces the depth and size limits. Logs an error and returns `None` if either is exceeded.
     fn admit(&mut self, place: Place, depth: usize, weight: usize) -> Option<()> {
         if depth > MAX_DEPTH {
-            let rule = "the file is nested too deep to be a compose file";
+            let rule = "the compose file is nested too deeply";
             self.log.error(place, format!("{rule}: more than {MAX_DEPTH} levels"));
             return None;
         }
@@ -107,7 +106,7 @@ impl<'i> Builder<'i, '_> {
             }
             Event::Alias(anchor) => {
                 let Some(anchored) = self.anchors.get(&anchor).cloned() else {
-                    self.log.error(place, "this alias stands inside what it is an alias of");
+                    self.log.error(place, "recursive alias: it refers to an anchor that contains it");
                     return None;
                 };
                 self.admit(place, depth + anchored.height, anchored.weight)?;
@@ -129,17 +128,18 @@ impl<'i> Builder<'i, '_> {
         let node = Node { tag: self.tag(place, tag.as_deref()), ..Node::new(place, value) };
         if anchor != 0 {
             let (height, weight) = (height(&node), node.weight());
-            // The copy counts as well: anchors may stand inside anchors.
+            // Charge for the stored copy too, because anchors can be nested.
             self.admit(place, depth, weight)?;
             self.anchors.insert(anchor, Rc::new(Anchored { node: node.clone(), height, weight }));
         }
         Some(node)
     }
 
-    /// Those that the compose specification knows; those of YAML itself are read with the value.
+    /// Converts `!reset` and `!override`, and warns about other custom tags. Core YAML tags are
+    /// handled with the value.
     fn tag(&mut self, place: Place, tag: Option<&YamlTag>) -> Tag {
         if let Some(name) = foreign(tag) {
-            let rule = "has no effect: compose files have the tags !reset and !override";
+            let rule = "has no effect: only the tags !reset and !override are supported";
             self.log.warn(place, format!("!{name} {rule}"));
         }
         match tag {
@@ -165,7 +165,7 @@ impl<'i> Builder<'i, '_> {
                 Value::Bool(value) => value.to_string(),
                 Value::Null => String::new(),
                 Value::List(_) | Value::Map(_) | Value::Wrong => {
-                    self.log.error(key.place, "a key must be a text");
+                    self.log.error(key.place, "a key must be a string");
                     continue;
                 }
             };
@@ -174,7 +174,7 @@ impl<'i> Builder<'i, '_> {
                 name => entries.get_key_value(name).map(|(first, _)| first.place),
             };
             if let Some(Place { line, .. }) = first {
-                let rule = format!("is there twice; the first is in line {line}");
+                let rule = format!("is already defined on line {line}");
                 self.log.error(key.place, format!("the key {name:?} {rule}"));
             } else if name == "<<" {
                 merged.push((key.place, value));
@@ -188,7 +188,7 @@ impl<'i> Builder<'i, '_> {
         Some(Value::Map(entries))
     }
 
-    /// `<<: *other` and `<<: [*one, *two]`: keys that are not there yet.
+    /// Applies a merge key (`<<: *other` or `<<: [*one, *two]`) without overriding existing keys.
     fn merge(&mut self, value: Node, entries: &mut Map) {
         match value.value {
             Value::Map(others) => {
@@ -203,14 +203,14 @@ impl<'i> Builder<'i, '_> {
     }
 }
 
-/// The name of a tag that other programs know, such as `!vault`. What has it is read without it, and a scalar is a
-/// text then, as in Compose.
+/// Returns the name of an unknown custom tag such as `!vault`. As in Docker Compose, the tag is
+/// ignored and a tagged scalar is a string.
 fn foreign(tag: Option<&YamlTag>) -> Option<&str> {
     let tag = tag.filter(|tag| tag.handle() == "!")?;
     Some(tag.suffix()).filter(|name| !["reset", "override"].contains(name))
 }
 
-/// Whether it is `!!str` and the like.
+/// Returns whether `tag` is the core schema tag `name`, such as `!!str`.
 fn is_core(tag: Option<&Cow<'_, YamlTag>>, name: &str) -> bool {
     tag.is_some_and(|tag| tag.is_yaml_core_schema_tag(name))
 }
@@ -223,12 +223,12 @@ fn height(node: &Node) -> usize {
     }
 }
 
-/// Whether a text without quotes is one.
+/// Returns whether `text` parses as a string when unquoted.
 pub(crate) fn is_text(text: &str) -> bool {
     matches!(scalar(text), Value::Text(_))
 }
 
-/// The core schema of YAML 1.2 (chapter 10.3.2).
+/// Resolves an unquoted scalar by the YAML 1.2 core schema (section 10.3.2).
 fn scalar(text: &str) -> Value {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => return Value::Null,

@@ -1,7 +1,7 @@
-//! Compose files of others, with what the tools that they were written for make of them: see
-//! `corpus/README.md`. The project must be the same, or the difference stands below with its reason.
+//! Compatibility tests on third-party compose files (see `corpus/README.md`). Each project must
+//! match the reference implementation's output or be listed in [`DIFFERENCES`] with a reason.
 
-// It is all test, and its data is in files, which the crate itself does not touch.
+// Test code: it reads fixture files, although the crate itself does no I/O.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, clippy::disallowed_types)]
 
 #[path = "corpus/archive.rs"]
@@ -17,10 +17,10 @@ use shoal_compose::{Errors, LoadOptions, Loaded, SourceFile, dotenv, load};
 
 use archive::{Files, ROOT, files};
 
-/// Cases that are read in another way on purpose.
+/// Cases that intentionally differ from the reference, grouped by reason.
 const DIFFERENCES: &[(&str, &[&str])] = &[
     (
-        "a number is taken where a text stands, as it is written: 1.10 stays 1.10, 022 stays 022",
+        "a number is accepted verbatim where a string is expected: 1.10 stays 1.10, 022 stays 022",
         &[
             "compose-go/cases/loader/TestInvalidProjectNameType-01",
             "compose-go/cases/loader/TestNonStringKeys-02",
@@ -37,7 +37,7 @@ const DIFFERENCES: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "a volume may have a name of one letter; the reference takes it for a drive of Windows",
+        "one-letter volume names are allowed; the reference treats them as Windows drives",
         &[
             "compose-go/merge/TestMergeVolumes-01",
             "quirks/merge-scalars-lists",
@@ -45,26 +45,26 @@ const DIFFERENCES: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "what is merged or said twice is there once; the reference refuses its own merge",
+        "duplicates are removed; the reference rejects the result of its own merge",
         &["quirks/merge-security-opt-dup"],
     ),
-    ("one text is a list of one everywhere", &["quirks/err-constraint-not-list"]),
+    ("a string is always accepted as a one-element list", &["quirks/err-constraint-not-list"]),
     (
-        "a key with nothing after it says nothing",
+        "a key with a null value is treated as unset",
         &[
             "compose-go/cases/loader/TestLoadSSHWithoutValueInBuildConfig-01",
             "quirks/err-depends-map-null",
         ],
     ),
-    ("a container's name may have one letter", &["quirks/deploy-only-stack-old"]),
+    ("one-letter container names are allowed", &["quirks/deploy-only-stack-old"]),
     (
-        "Swarm takes a secret whose driver has it",
+        "Swarm accepts secrets provided by a driver",
         &["compose-go/cases/loader-tests/TestSecretDriver-01"],
     ),
     ("a service may be named x-…", &["compose-go/cases/loader/TestXService-01"]),
-    ("!!binary is no tag of compose files", &["quirks/yaml-binary-tag"]),
+    ("the !!binary tag is not valid in compose files", &["quirks/yaml-binary-tag"]),
     (
-        "the reference prints what it does not read: capital letters, or no JSON at all for ssh",
+        "the reference cannot read its own output: capitalized keys, or invalid JSON for ssh",
         &[
             "compose-go/cases/loader-tests/TestBlkioConfig-01",
             "compose-go/cases/loader/TestLoadSSHWithKeyValueInBuildConfig-01",
@@ -73,7 +73,7 @@ const DIFFERENCES: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// As a file system would: a path may have `..` in it.
+/// Reads a corpus file, resolving `.` and `..` in the path.
 fn text(files: &Files, path: &str) -> io::Result<String> {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/').filter(|part| !matches!(*part, "" | ".")) {
@@ -86,7 +86,7 @@ fn text(files: &Files, path: &str) -> io::Result<String> {
     String::from_utf8(content.clone()).map_err(io::Error::other)
 }
 
-/// One run of the reference.
+/// One recorded run of the reference implementation.
 struct Case<'a> {
     files: &'a Files,
     name: String,
@@ -136,7 +136,7 @@ impl Case<'_> {
         load(sources, &options, &read).map_err(|errors: Errors| errors.to_string())
     }
 
-    /// What the reference prints; none where it refuses.
+    /// Returns the reference output, or `None` if the reference rejects the input.
     fn expected(&self) -> Option<Value> {
         let path = format!("{}/{}", self.folder, self.run["expected"].as_str()?);
         let up = |times: usize| {
@@ -148,16 +148,16 @@ impl Case<'_> {
         Some(serde_json::from_str(&text.replace("@WD_PARENT2@", &up(2))).unwrap())
     }
 
-    /// Why it is not the same.
+    /// Describes how the result differs from the reference, if it does.
     fn difference(&self) -> Option<String> {
         match (self.load(), self.expected()) {
             (Err(_), None) => None,
             (Ok(_), None) => {
                 let path = self.run["expected_error"].as_str().unwrap_or_default();
                 let rule = text(self.files, &format!("{}/{path}", self.folder)).unwrap_or_default();
-                Some(format!("is taken, where the reference says: {}", rule.trim()))
+                Some(format!("accepted, but the reference fails with: {}", rule.trim()))
             }
-            (Err(errors), Some(_)) => Some(format!("is refused: {errors}")),
+            (Err(errors), Some(_)) => Some(format!("rejected: {errors}")),
             (Ok(loaded), Some(mut expected)) => {
                 let mut found = serde_json::to_value(&loaded.project).unwrap();
                 plain(&mut found);
@@ -170,7 +170,7 @@ impl Case<'_> {
     }
 }
 
-/// Numbers as single precision, which the reference has for CPUs.
+/// Rounds all numbers to single precision, which the reference uses for CPUs.
 fn plain(value: &mut Value) {
     match value {
         Value::Number(number) => {
@@ -192,8 +192,8 @@ fn compare(at: &str, found: &Value, expected: &Value, all: &mut Vec<String>) {
             let at = format!("{at}.{name}");
             match (found.get(name), expected.get(name)) {
                 (Some(found), Some(expected)) => compare(&at, found, expected, all),
-                (Some(found), None) => all.push(format!("{at}: {found}, and is not expected")),
-                (None, expected) => all.push(format!("{at}: lacks {}", expected.unwrap())),
+                (Some(found), None) => all.push(format!("{at}: unexpected {found}")),
+                (None, expected) => all.push(format!("{at}: missing {}", expected.unwrap())),
             }
         }
     } else if found != expected {
@@ -201,12 +201,12 @@ fn compare(at: &str, found: &Value, expected: &Value, all: &mut Vec<String>) {
     }
 }
 
-/// Those that Compose reads too.
+/// Returns the cases that have a recorded Compose result.
 fn cases(files: &Files) -> Vec<Case<'_>> {
     let mut all = all_runs(files);
     let is_named = |value: &Value| !value.is_null();
     all.retain(|case| is_named(&case.run["expected"]) || is_named(&case.run["expected_error"]));
-    // Swarm's own say what its tools make of them.
+    // The docker-cli cases record Swarm's behavior instead.
     all.retain(|case| !case.name.starts_with("docker-cli/"));
     all
 }
@@ -234,7 +234,7 @@ fn all_runs(files: &Files) -> Vec<Case<'_>> {
 }
 
 #[test]
-fn each_file_is_read_as_compose_reads_it() {
+fn corpus_matches_reference() {
     let files = files();
     let cases = cases(&files);
     let reason = |name: &str| {
@@ -246,7 +246,7 @@ fn each_file_is_read_as_compose_reads_it() {
         match (case.difference(), reason(&case.name)) {
             (Some(difference), None) => failures.push(format!("{}\n    {difference}", case.name)),
             (None, Some(reason)) => {
-                failures.push(format!("{} is the same, but is listed: {reason}", case.name));
+                failures.push(format!("{} matches the reference but is listed as different: {reason}", case.name));
             }
             _ => {}
         }
@@ -257,9 +257,9 @@ fn each_file_is_read_as_compose_reads_it() {
 }
 
 #[test]
-fn what_is_printed_is_read_again() {
+fn printed_project_round_trips() {
     let files = files();
-    // A Dockerfile without a name is the usual one when it is read again.
+    // An empty Dockerfile name becomes the default name when reloaded.
     let is_right = |case: &&Case<'_>| {
         case.expected().is_some()
             && !case.name.starts_with("docker-compose/fixtures/simple-build-test")
@@ -288,9 +288,9 @@ fn what_is_printed_is_read_again() {
     }
 }
 
-/// What popular applications come with.
+/// Loads the compose files that ship with popular applications.
 #[test]
-fn files_of_the_field_are_read() {
+fn loads_real_world_files() {
     let files = files();
     let (mut count, mut failures) = (0, Vec::new());
     let environment = FIELD.map(|(name, value)| (name.to_owned(), value.to_owned()));
@@ -306,7 +306,7 @@ fn files_of_the_field_are_read() {
     assert!(failures.is_empty(), "{} of {count}\n{}", failures.len(), failures.join("\n\n"));
 }
 
-/// What people are told to set before they start them.
+/// Variables that these applications require users to set.
 const FIELD: [(&str, &str); 20] = [
     ("AUTHENTIK_SECRET_KEY", "key"),
     ("CHECK_INTERVAL", "30s"),
@@ -330,10 +330,10 @@ const FIELD: [(&str, &str); 20] = [
     ("TALK_PORT", "3478"),
 ];
 
-/// `docker stack config` prints files that are read again, unless Swarm passes over what is wrong, or
-/// has lost the second dollar of a variable.
+/// Output of `docker stack config` must load, except where Swarm ignores an error or drops a `$$`
+/// escape.
 #[test]
-fn what_swarm_prints_is_read() {
+fn loads_docker_stack_config_output() {
     let files = files();
     let (mut count, mut failures) = (0, Vec::new());
     let is_right = |case: &Case<'_>| {
@@ -351,7 +351,7 @@ fn what_swarm_prints_is_read() {
             .iter()
             .fold(text_of, |text, name| text.replace(name, "/srv"));
         let read = read_one(&files, &path, text_of, &BTreeMap::new());
-        failures.extend(read.err().filter(|errors| !errors.contains("there is no service")));
+        failures.extend(read.err().filter(|errors| !errors.contains("undefined service")));
     }
     assert!(count > 100, "{count} files");
     assert!(failures.is_empty(), "{} of {count}\n{}", failures.len(), failures.join("\n\n"));

@@ -1,6 +1,6 @@
-//! Files that are made to break what reads them: see `shoal_fuzz`.
+//! Fuzz tests for the compose loader. See `shoal_fuzz`.
 
-#![allow(clippy::unwrap_used, clippy::print_stderr, clippy::panic)] // it is all test
+#![allow(clippy::unwrap_used, clippy::print_stderr, clippy::panic)] // test code
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -8,7 +8,7 @@ use std::path::Path;
 use shoal_compose::{LoadOptions, SourceFile, dotenv, load, load_stack};
 use shoal_fuzz::{Random, Target, alone, fuzz, limited};
 
-/// What any file of a megabyte may take.
+/// Memory limit in bytes for loading a 1 MB file.
 const MEMORY: usize = 100 << 20;
 
 const WORDS: &[&[u8]] = &[
@@ -68,7 +68,8 @@ fn target(test: shoal_fuzz::Test) -> Target {
     Target { test, corpus, memory: MEMORY, words: WORDS, block: 1, make, mend: |_| () }
 }
 
-/// Whatever another file is asked for, it is the same again. What can be printed is read again.
+/// Every referenced file resolves to the input itself. Any project that loads must load again after
+/// printing.
 #[test]
 fn fuzz_files() {
     fuzz(&target(shoal_fuzz::test!("fuzz_files")), |bytes| {
@@ -97,7 +98,7 @@ fn fuzz_env_files() {
     });
 }
 
-/// Files that are large, or that grow when they are read.
+/// Returns inputs that are large or expand greatly when loaded.
 fn monsters() -> Vec<(&'static str, String)> {
     let repeated = |line: &dyn Fn(usize) -> String, count: usize| -> String {
         let lines: Vec<String> = (0..count).map(line).collect();
@@ -140,7 +141,7 @@ fn monsters() -> Vec<(&'static str, String)> {
         ("one line", format!("a: {}", "b".repeat(1 << 20))),
         ("dollars", format!("name: {}", "${A:-".repeat(200_000))),
         (
-            "a text and its aliases",
+            "aliased long string",
             format!("x-a: &a {}\nx-b: [{}]\n", "b".repeat(500_000), "*a, ".repeat(100_000)),
         ),
         (
@@ -159,17 +160,17 @@ fn monsters() -> Vec<(&'static str, String)> {
             ),
         ),
         ("a variable", one(&format!("command: {}", "$LONG".repeat(20_000)))),
-        ("a variable for nothing", one(&format!("command: \"{}\"", "${LONG:+}".repeat(20_000)))),
+        ("long variable with empty expansion", one(&format!("command: \"{}\"", "${LONG:+}".repeat(20_000)))),
         (
-            "a variable for all",
+            "long variable in every service",
             repeated(&|n| format!("  s{n}: {{image: $LONG, environment: [LONG]}}\n"), 10_000),
         ),
         (
-            "an env file for all",
+            "env file in every service",
             repeated(&|n| format!("  s{n}: {{image: a, env_file: .env}}\n"), 10_000),
         ),
         (
-            "ways to volumes",
+            "exponential volumes_from",
             repeated(
                 &|n| {
                     let others = format!("volumes_from: [a{0}, b{0}]", n + 1);
@@ -178,7 +179,7 @@ fn monsters() -> Vec<(&'static str, String)> {
                 40,
             ) + "  a40: {image: a}\n  b40: {image: a}\n",
         ),
-        ("ways to a file", "include: [0.yml, 0.yml]".to_owned()),
+        ("exponential include", "include: [0.yml, 0.yml]".to_owned()),
         (
             "long names",
             format!(
@@ -188,7 +189,7 @@ fn monsters() -> Vec<(&'static str, String)> {
             ),
         ),
         (
-            "a secret for all",
+            "secret in every service",
             format!(
                 "{}secrets:\n{}",
                 repeated(&|n| format!("  s{n}: {{image: a, secrets: [s{n}]}}\n"), 5000),
@@ -198,7 +199,7 @@ fn monsters() -> Vec<(&'static str, String)> {
     ]
 }
 
-/// Small files that name others, or themselves again.
+/// Generates referenced files: a chain of double includes, or a large env file.
 fn other(path: &str) -> std::io::Result<String> {
     match path.rsplit('/').next().unwrap_or_default().strip_suffix(".yml") {
         Some("40") => Ok(one("tty: true")),
@@ -210,7 +211,7 @@ fn other(path: &str) -> std::io::Result<String> {
     }
 }
 
-/// A file with one service.
+/// Returns a compose file with one service that has `attribute`.
 fn one(attribute: &str) -> String {
     format!("services: {{a: {{image: a, {attribute}}}}}\n")
 }

@@ -1,8 +1,8 @@
-//! Compose files in `golden/`, each beside what becomes of it: `NAME.txt` has the warnings and the
-//! spec, `NAME.err` the errors as a person sees them. Variables come from `NAME.env` where there
-//! is one. With `SHOAL_BLESS=1` the expected files are written instead of compared.
+//! Golden tests for the compose files in `golden/`. `NAME.txt` holds the expected warnings and
+//! spec, and `NAME.err` the expected error output. Variables come from `NAME.env` if it exists. Set
+//! `SHOAL_BLESS=1` to regenerate the expected files.
 
-// It is all test, and its data is in files, which the crate itself does not touch.
+// Test code: it reads fixture files, although the crate itself does no I/O.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,14 +13,14 @@ use std::{env, fs};
 use serde_json::{Value, json};
 use shoal_compose::{LoadOptions, ServiceBuild, SourceFile, Stack, dotenv, load, load_stack};
 
-/// What became of a file, by the ending of the file that has it.
+/// Output of loading a compose file, with the extension of its golden file.
 struct Outcome {
     ending: &'static str,
     text: String,
 }
 
 #[test]
-fn each_file_gives_what_stands_beside_it() {
+fn compose_files_match_golden_files() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let bless = env::var_os("SHOAL_BLESS").is_some_and(|value| value == "1");
     let files: BTreeSet<PathBuf> =
@@ -33,14 +33,14 @@ fn each_file_gives_what_stands_beside_it() {
             cases += 1;
             failures.extend(check(path, bless).err());
         } else if !files.contains(&path.with_extension("yml")) {
-            failures.push(format!("{}: there is no .yml beside it", path.display()));
+            failures.push(format!("{}: no matching .yml file", path.display()));
         }
     }
     assert!(cases > 0, "no files in {}", folder.display());
     let count = failures.len();
     assert!(
         failures.is_empty(),
-        "{count} of {cases} differ; SHOAL_BLESS=1 writes what there is now\n\n{}",
+        "{count} of {cases} differ; set SHOAL_BLESS=1 to update the golden files\n\n{}",
         failures.join("\n\n")
     );
 }
@@ -57,10 +57,10 @@ fn check(path: &Path, bless: bool) -> Result<(), String> {
             .map_err(|error| format!("{}: {error}", expected.display()));
     }
     if other.exists() {
-        return Err(format!("{} is there, but the file gives\n{}", other.display(), outcome.text));
+        return Err(format!("{} exists, but the actual output is\n{}", other.display(), outcome.text));
     }
     let wanted = fs::read_to_string(&expected)
-        .map_err(|error| format!("{}: {error}; want\n{}", expected.display(), outcome.text))?;
+        .map_err(|error| format!("{}: {error}; the actual output is\n{}", expected.display(), outcome.text))?;
     if wanted == outcome.text {
         return Ok(());
     }
@@ -92,13 +92,13 @@ fn outcome(path: &Path) -> Result<Outcome, String> {
     })
 }
 
-/// There are no other files.
+/// Reports every referenced file as not found.
 fn none(_: &str) -> std::io::Result<String> {
     Err(std::io::ErrorKind::NotFound.into())
 }
 
-/// Warnings, then the spec as JSON with sorted keys (labels have no order of their own), then the
-/// files that are to be read, and what is to be built.
+/// Renders the warnings, the spec as JSON, the referenced files and the builds. Keys are sorted
+/// because labels are unordered.
 fn print(loaded: &Stack) -> String {
     let mut text = String::new();
     for warning in &loaded.warnings {
@@ -106,7 +106,7 @@ fn print(loaded: &Stack) -> String {
     }
     let mut spec = shoal_proto::api::json::value(&loaded.spec);
     spec.sort_all_objects();
-    let spec = serde_json::to_string_pretty(&spec).expect("a value can be printed");
+    let spec = serde_json::to_string_pretty(&spec).expect("JSON value should serialize");
     text += &(spec + "\n");
     for file in &loaded.files {
         let (payload, path, limit) = (file.payload, &file.path, file.limit);
@@ -140,7 +140,7 @@ fn value_of(build: &ServiceBuild) -> Value {
 
 /// `ctl stack config | ctl stack deploy -f -` changes nothing.
 #[test]
-fn what_is_printed_asks_for_the_same() {
+fn printed_project_yields_same_spec() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let mut failures = Vec::new();
     for entry in fs::read_dir(&folder).unwrap() {
@@ -178,7 +178,7 @@ fn what_is_printed_asks_for_the_same() {
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }
 
-/// The lines that differ, without those that both begin and end with.
+/// Returns a line diff without the common prefix and suffix.
 fn difference(wanted: &str, found: &str) -> String {
     let (wanted, found): (Vec<&str>, Vec<&str>) =
         (wanted.lines().collect(), found.lines().collect());
@@ -196,9 +196,9 @@ fn difference(wanted: &str, found: &str) -> String {
     text
 }
 
-/// With what stands beside them: files that they name, and `.env`.
+/// Loads each example with its referenced files and `.env`.
 #[test]
-fn the_examples_are_read_without_a_warning() {
+fn examples_load_without_warnings() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples");
     let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let files: Vec<PathBuf> =
@@ -224,9 +224,9 @@ fn the_examples_are_read_without_a_warning() {
     }
 }
 
-/// A page's compose files are the fences that begin with `# example:`.
+/// Every YAML code block on the page is a compose file that starts with `# example:`.
 #[test]
-fn the_examples_of_the_page_on_services_are_read_without_a_warning() {
+fn services_doc_examples_load_without_warnings() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/services.md");
     let page = fs::read_to_string(&page).unwrap();
     let fences = page.split("```yaml\n").skip(1);

@@ -1,6 +1,7 @@
-//! What holds for every file: it is read or refused, and values mean what is written.
+//! Property tests: every input either loads or produces diagnostics, and values are preserved as
+//! written.
 
-#![allow(clippy::unwrap_used)] // it is all test
+#![allow(clippy::unwrap_used)] // Test code.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +24,8 @@ fn read_with(text: &str, environment: &[(&str, &str)]) -> Result<Stack, Errors> 
     load_stack(vec![source], &options, &|_| Err(std::io::ErrorKind::NotFound.into()))
 }
 
-/// Reads a text that may be anything: spec or errors, and errors have a place and can be shown.
+/// Asserts that arbitrary input either loads or fails with printable errors that have source
+/// locations.
 fn assert_read_or_refused(text: &str) {
     let Err(errors) = read_with(text, &[("SET", "value"), ("EMPTY", "")]) else { return };
     assert!(!errors.as_slice().is_empty(), "{text:?}");
@@ -34,12 +36,12 @@ fn assert_read_or_refused(text: &str) {
     assert!(errors.to_string().starts_with("compose.yml:"), "{errors}");
 }
 
-/// A file with one service that has these lines below its image.
+/// Returns a compose file with one service, followed by `lines`.
 fn service(lines: &str) -> String {
     format!("services:\n  web:\n    image: nginx\n{lines}\n")
 }
 
-/// What YAML and the shell-like syntaxes are made of.
+/// Fragments of YAML and shell-like syntax for generating input.
 const FRAGMENTS: &[&str] = &[
     "services:",
     "web:",
@@ -100,7 +102,7 @@ const FRAGMENTS: &[&str] = &[
 
 const PROTOCOLS: &[&str] = &["tcp", "udp", "sctp"];
 
-/// Files that use most of what there is.
+/// Seed files that cover most compose features.
 const FILES: &[&str] = &[
     include_str!("golden/anchors.yml"),
     include_str!("golden/container.yml"),
@@ -125,17 +127,17 @@ const FILES: &[&str] = &[
     include_str!("golden/volumes.yml"),
 ];
 
-/// One slip of the hand.
+/// A random edit that simulates a typo.
 #[derive(Debug, Clone)]
 enum Slip {
     Insert(Index, &'static str),
     Replace(Index, char),
     Delete(Index, usize),
-    /// A line is moved elsewhere.
+    /// Moves a line.
     Move(Index, Index),
-    /// A line's indentation grows.
+    /// Indents a line further.
     Indent(Index),
-    /// The rest is not there.
+    /// Truncates the file.
     Cut(Index),
 }
 
@@ -182,13 +184,13 @@ fn make(slip: &Slip, text: &str) -> String {
     chars.into_iter().collect()
 }
 
-/// Text in double quotes as YAML has them, with no variables in it.
+/// Quotes `text` as a YAML string and escapes `$` to prevent interpolation.
 fn quoted(text: &str) -> String {
     let plain = text.replace('$', "$$");
-    serde_json::to_string(&plain).expect("any text can be JSON")
+    serde_json::to_string(&plain).expect("strings always serialize to JSON")
 }
 
-/// Keys of a service that have a syntax of their own.
+/// Service keys whose values have special syntax.
 const KEYS: &[&str] = &[
     "cap_add",
     "command",
@@ -221,14 +223,15 @@ const KEYS: &[&str] = &[
     "x-shoal-schedule",
 ];
 
-/// The container of the only service.
+/// Returns the container spec of the only service.
 fn container(loaded: &Stack) -> &shoal_proto::v1::ContainerSpec {
     let service = loaded.spec.services.first().and_then(|service| service.spec.as_ref());
     let task = service.and_then(|service| service.task.as_ref());
     task.and_then(|task| task.container.as_ref()).expect("a service has a container")
 }
 
-/// A variable without a value, at whose line nothing is said then. What stands beside it holds.
+/// Snippets in which every line with `$EMPTY` must behave as if omitted, without affecting the
+/// other lines.
 const UNSAID: &[&str] = &[
     "    restart: $EMPTY",
     "    container_name: $EMPTY\n    scale: 2",
@@ -250,7 +253,7 @@ const UNSAID: &[&str] = &[
 ];
 
 #[test]
-fn an_empty_text_says_nothing() {
+fn empty_string_is_treated_as_unset() {
     for lines in UNSAID {
         let without: Vec<&str> = lines.lines().filter(|line| !line.contains("$EMPTY")).collect();
         let read = |lines: &str| {
@@ -266,7 +269,7 @@ fn an_empty_text_says_nothing() {
 }
 
 #[test]
-fn a_limit_of_0_is_none() {
+fn zero_limit_is_treated_as_unset() {
     let read = |lines: &str| {
         let read = read_with(&service(lines), &[]);
         let read = read.unwrap_or_else(|errors| panic!("{lines}\n{errors}"));
@@ -289,7 +292,7 @@ fn a_limit_of_0_is_none() {
 }
 
 #[test]
-fn what_a_service_shares_with_one_of_another_profile_names_the_profile() {
+fn reference_to_disabled_service_names_its_profile() {
     for (key, value) in [
         ("network_mode", "service:vpn"),
         ("ipc", "service:vpn"),
@@ -301,14 +304,14 @@ fn what_a_service_shares_with_one_of_another_profile_names_the_profile() {
         let other = "  vpn:\n    image: vpn\n    profiles: [far]";
         let text = service(&format!("    {key}: {value}\n{other}"));
         let errors = read_with(&text, &[]).unwrap_err();
-        let expected = format!("services.web.{key}: \"vpn\" is only there with --profile far");
+        let expected = format!("services.web.{key}: \"vpn\" is disabled; enable it with --profile far");
         let shown: Vec<&str> = errors.as_slice().iter().map(|it| it.message.as_str()).collect();
         assert_eq!(shown, [expected]);
     }
 }
 
 #[test]
-fn tags_of_other_programs_are_passed_over_with_a_warning() {
+fn unknown_yaml_tags_are_ignored_with_warning() {
     let read =
         read_with(&service("    labels: !foo {a: !foo 010}\n    tty: !foo true"), &[]).unwrap();
     assert_eq!((container(&read).labels["a"].as_str(), container(&read).tty), ("010", true));
@@ -318,7 +321,7 @@ fn tags_of_other_programs_are_passed_over_with_a_warning() {
 }
 
 #[test]
-fn a_line_for_a_shell_is_warned_of() {
+fn warns_about_shell_syntax_in_command() {
     let read = read_with(&service("    command: migrate && serve"), &[]).unwrap();
     assert_eq!(container(&read).args, ["migrate"]);
     let [warning] = read.warnings.as_slice() else { panic!("{:?}", read.warnings) };
@@ -326,7 +329,7 @@ fn a_line_for_a_shell_is_warned_of() {
 }
 
 #[test]
-fn a_file_that_would_take_very_much_memory_is_refused() {
+fn rejects_file_that_exceeds_memory_budget() {
     let words = service(&format!("    command: {}", "a ".repeat(400_000)));
     let variables: Vec<String> = (0..100).map(|number| format!("E{number}: 1")).collect();
     let mut copies = service(&format!("    environment: {{{}}}", variables.join(", ")));
@@ -339,15 +342,15 @@ fn a_file_that_would_take_very_much_memory_is_refused() {
     }
     for text in [words, copies, services] {
         let errors = read_with(&text, &[]).unwrap_err().to_string();
-        assert!(errors.contains("too large to be a compose file"), "{errors}");
+        assert!(errors.contains("the compose file is too large"), "{errors}");
     }
 }
 
 #[test]
-fn paths_of_windows_are_called_so() {
+fn windows_paths_get_specific_error() {
     for path in ["C:/Users/me/d:/data:ro", r"C:\d:/data"] {
         let errors = read_with(&service(&format!("    volumes: ['{path}']")), &[]).unwrap_err();
-        assert!(errors.to_string().contains("is a path of Windows"), "{errors}");
+        assert!(errors.to_string().contains("is a Windows path"), "{errors}");
     }
 }
 
@@ -377,7 +380,7 @@ const LISTS: &[&str] = &[
 ];
 
 #[test]
-fn an_item_with_nothing_in_it_is_refused_where_it_stands() {
+fn null_list_item_is_reported_at_its_location() {
     for key in LISTS {
         let errors = read_with(&service(&format!("    {key}:\n      -")), &[]).unwrap_err();
         let at = format!("services.web.{key}: ");
@@ -388,7 +391,7 @@ fn an_item_with_nothing_in_it_is_refused_where_it_stands() {
     assert!(errors.to_string().contains(":4:34: services.web.healthcheck.test: "), "{errors}");
 }
 
-/// Layouts that Compose takes, each for the same words and labels.
+/// YAML layouts that Docker Compose accepts. All encode the same command and labels.
 const LAYOUTS: &[&str] = &[
     "    command: [x, y]\n    labels: {a: b}",
     "    command: [\n      \"x\",\n      \"y\"\n    ]\n    labels: {\n      \"a\": \"b\"\n    }",
@@ -402,7 +405,7 @@ const LAYOUTS: &[&str] = &[
 ];
 
 #[test]
-fn layouts_that_compose_takes_mean_the_same_here() {
+fn parses_yaml_layouts_accepted_by_compose() {
     for lines in LAYOUTS {
         let read = read_with(&service(lines), &[]);
         let read = read.unwrap_or_else(|errors| panic!("{lines}\n{errors}"));
@@ -412,34 +415,34 @@ fn layouts_that_compose_takes_mean_the_same_here() {
     let text = service("    command: [\n\tx, y,\n  z\n]\n    user: a: b");
     let errors = read_with(&text, &[]).unwrap_err();
     let first = &errors.as_slice()[0];
-    assert_eq!((first.line, first.column), (8, 12), "places stay: {first}");
+    assert_eq!((first.line, first.column), (8, 12), "source locations should be preserved: {first}");
     let text = service("    labels:\n      a: |\n        b");
     let read = read_with(text.trim_end(), &[]).unwrap();
-    assert_eq!(container(&read).labels["a"], "b", "the last line has no end");
+    assert_eq!(container(&read).labels["a"], "b", "the last line has no trailing newline");
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_text_is_read_or_refused(text in any::<String>()) {
+    fn arbitrary_text_loads_or_reports_errors(text in any::<String>()) {
         assert_read_or_refused(&text);
     }
 
     #[test]
-    fn anything_made_of_yaml_is_read_or_refused(parts in vec(select(FRAGMENTS), 0..40)) {
+    fn yaml_fragments_load_or_report_errors(parts in vec(select(FRAGMENTS), 0..40)) {
         assert_read_or_refused(&parts.concat());
     }
 
     #[test]
-    fn anything_may_stand_at_a_service(text in "\\PC{0,40}", key in select(KEYS)) {
+    fn arbitrary_service_values_load_or_report_errors(text in "\\PC{0,40}", key in select(KEYS)) {
         assert_read_or_refused(&service(&format!("    {key}: {text}")));
         assert_read_or_refused(&service(&format!("    {key}: {}", quoted(&text))));
         assert_read_or_refused(&service(&format!("    {key}: [{}]", quoted(&text))));
     }
 
     #[test]
-    fn a_file_with_slips_is_read_or_refused(
+    fn mutated_file_loads_or_reports_errors(
         file in select(FILES),
         slips in vec(slip(), 1..6),
     ) {
@@ -448,7 +451,7 @@ proptest! {
     }
 
     #[test]
-    fn a_text_without_a_dollar_stays_as_it_is(text in "[\\PC&&[^$]]{0,60}") {
+    fn string_without_dollar_is_unchanged(text in "[\\PC&&[^$]]{0,60}") {
         let quoted = serde_json::to_string(&text).unwrap();
         let file = service(&format!("    labels:\n      text: {quoted}"));
         let loaded = read_with(&file, &[]).unwrap();
@@ -456,7 +459,7 @@ proptest! {
     }
 
     #[test]
-    fn two_dollars_are_one(text in "[\\PC$]{0,60}") {
+    fn double_dollar_escapes_interpolation(text in "[\\PC$]{0,60}") {
         let file = service(&format!("    labels:\n      text: {}", quoted(&text)));
         let loaded = read_with(&file, &[]).unwrap();
         prop_assert_eq!(container(&loaded).labels.get("text"), Some(&text));
@@ -464,7 +467,7 @@ proptest! {
     }
 
     #[test]
-    fn a_variables_value_is_not_read_again(value in "\\PC{1,40}", other in "[a-z]{0,8}") {
+    fn interpolation_is_not_recursive(value in "\\PC{1,40}", other in "[a-z]{0,8}") {
         let environment = [("VALUE", value.as_str()), ("OTHER", other.as_str())];
         let file = service("    labels: {text: '${OTHER}=$VALUE.', word: \"${NO:-$VALUE}\"}");
         let loaded = read_with(&file, &environment).unwrap();
@@ -474,7 +477,7 @@ proptest! {
     }
 
     #[test]
-    fn words_in_quotes_are_the_arguments(words in vec("\\PC{0,12}", 1..6)) {
+    fn quoted_words_become_arguments(words in vec("\\PC{0,12}", 1..6)) {
         let line: Vec<String> =
             words.iter().map(|word| format!("'{}'", word.replace('\'', "'\\''"))).collect();
         let file = service(&format!("    command: {}", quoted(&line.join(" "))));
@@ -483,7 +486,7 @@ proptest! {
     }
 
     #[test]
-    fn both_forms_of_a_port_mean_the_same(
+    fn short_and_long_port_syntax_are_equivalent(
         target in 1..=65535_u32,
         published in proptest::option::of(1..=65535_u32),
         host_ip in proptest::option::of(any::<std::net::IpAddr>()),
@@ -511,7 +514,7 @@ proptest! {
     }
 
     #[test]
-    fn any_ipv6_address_can_stand_beside_an_ipv4_one(
+    fn any_static_ipv6_address_pairs_with_ipv4(
         first in 2..255_u32,
         second in 2..1024_u32,
         same in any::<bool>(),
@@ -528,14 +531,14 @@ proptest! {
     }
 
     #[test]
-    fn any_env_file_is_read_or_refused(text in "[\\PC\n=#'\"\\\\]{0,80}") {
+    fn arbitrary_env_file_parses_or_reports_line(text in "[\\PC\n=#'\"\\\\]{0,80}") {
         if let Err(error) = dotenv::parse(&text, &mut BTreeMap::new(), &|_| None) {
             prop_assert!(error.to_string().starts_with("line "), "{error}");
         }
     }
 
     #[test]
-    fn values_in_single_quotes_stand_for_themselves(value in "[\\PC&&[^'\\\\]]{0,40}") {
+    fn single_quoted_env_values_are_literal(value in "[\\PC&&[^'\\\\]]{0,40}") {
         let text = format!("# first\nVALUE='{value}' # last\n");
         let mut read = BTreeMap::new();
         dotenv::parse(&text, &mut read, &|_| None).unwrap();

@@ -1,8 +1,9 @@
-//! `docs/compose.md` lists every attribute of the specification's schema, each with what it does and whether the
-//! cluster takes it: one at a time is deployed here. `SHOAL_BLESS=1` writes the list anew, with the words that people
-//! have written in it.
+//! Checks that `docs/compose.md` lists every attribute in the compose-spec schema with its support
+//! status, by loading a sample of each attribute.
+//!
+//! `SHOAL_BLESS=1` regenerates the tables and preserves the handwritten descriptions.
 
-// It is all test, and its data is in files, which the crate itself does not touch.
+// Unlike the crate itself, this test reads files.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, clippy::disallowed_types)]
 
 #[path = "corpus/archive.rs"]
@@ -20,7 +21,8 @@ use archive::{ROOT, files};
 
 const BEGIN: &str = "<!-- from here on written by compose/tests/schema.rs -->\n";
 
-/// Values for what takes no common one, and what a mapping is nothing without.
+/// Returns sample values for attributes that reject a generic value, and the required keys of
+/// mappings.
 fn samples() -> BTreeMap<&'static str, Value> {
     let hook = json!({"command": ["true"]});
     let device = json!({"capabilities": ["gpu"]});
@@ -151,7 +153,8 @@ fn samples() -> BTreeMap<&'static str, Value> {
     ])
 }
 
-/// Values that are refused where others are taken, each with what the page calls it.
+/// Returns unsupported values of otherwise supported attributes, as (path, label in the docs,
+/// value).
 fn refused_values() -> [(&'static str, &'static str, Value); 6] {
     [
         ("networks.*.driver", "macvlan", json!("macvlan")),
@@ -173,7 +176,7 @@ const DURATIONS: [&str; 7] = [
     "healthcheck.timeout",
 ];
 
-/// What stands beside the one that is tried.
+/// Returns the base file to which the attribute under test is added.
 fn around() -> Value {
     json!({
         "services": {"other": {"image": "image"}, "it": {"image": "image"}},
@@ -187,7 +190,8 @@ fn around() -> Value {
 struct Schema(Value);
 
 impl Schema {
-    /// A definition is where it is used; of several forms each is one.
+    /// Returns all forms of a schema node, resolving `$ref` and expanding `oneOf`, `anyOf` and
+    /// array items.
     fn forms<'a>(&'a self, node: &'a Value) -> Vec<&'a Value> {
         if let Some(name) = node["$ref"].as_str() {
             let name = name.rsplit('/').next().unwrap_or_default();
@@ -199,7 +203,7 @@ impl Schema {
         std::iter::once(node).chain(others).chain(items).collect()
     }
 
-    /// Attributes below a place, with `*` for names that the file gives.
+    /// Returns the child attributes of `node`, with `*` for user-defined names.
     fn below<'a>(&'a self, node: &'a Value) -> Vec<(String, &'a Value)> {
         let mut below = Vec::new();
         for form in self.forms(node) {
@@ -217,10 +221,10 @@ impl Schema {
         below
     }
 
-    /// All the way down from a place, where nothing is below.
+    /// Returns the paths of all leaf attributes under `node`.
     fn leaves(&self, node: &Value, at: &str) -> Vec<String> {
         let below = self.below(node);
-        // Its mapping is of old files.
+        // The mapping form of `external` is legacy syntax.
         if below.is_empty() || at.ends_with(".external") {
             return vec![at.to_owned()];
         }
@@ -254,7 +258,7 @@ impl Schema {
         }
     }
 
-    /// Puts a sample of the attribute into the file, at `way` below `node`.
+    /// Inserts a sample value into the file at path `way` under `node`.
     fn put(
         &self,
         into: &mut Value,
@@ -293,7 +297,8 @@ impl Schema {
     }
 }
 
-/// What is taken and does nothing: Compose has no use for it either when it deploys, or not on Linux.
+/// Attributes that are accepted but ignored. Docker Compose also ignores them when deploying on
+/// Linux.
 const IDLE: [&str; 17] = [
     "services.*.attach",
     "services.*.build.isolation",
@@ -314,16 +319,16 @@ const IDLE: [&str; 17] = [
     "services.*.volumes.consistency",
 ];
 
-/// What becomes of an attribute.
+/// The support status of an attribute.
 enum Fate {
     Taken,
-    /// Nothing that the cluster is asked for differs by it.
+    /// Accepted, with no effect on the stack spec.
     Idle,
-    /// With the reason.
+    /// Rejected for the given reason.
     Refused(String),
 }
 
-/// The file without what stands at the end of the way.
+/// Returns a copy of `file` with the attribute at the given path removed.
 fn without(file: &Value, way: &[&str]) -> Value {
     let mut file = file.clone();
     let Some((last, way)) = way.split_last() else { return file };
@@ -345,12 +350,12 @@ fn without(file: &Value, way: &[&str]) -> Value {
     file
 }
 
-/// What stands in samples where the file gives the name.
+/// Maps the wildcard `*` to the name used in samples.
 fn key(name: &str) -> &str {
     if name == "*" { "it" } else { name }
 }
 
-/// What the cluster does with a file that is right; what is wrong, if it is not.
+/// Returns the support status of the attribute at `at`, or an error if the sample file is invalid.
 fn fate(file: &Value, at: &str) -> Result<Fate, String> {
     let read = |path: &str| match path {
         "/srv/base" => Ok("services: {other: {image: image}}".to_owned()),
@@ -373,9 +378,10 @@ fn fate(file: &Value, at: &str) -> Result<Fate, String> {
     }
     Ok(match load_stack(source, &options, &read) {
         Ok(stack) if IDLE.iter().any(|idle| at.starts_with(idle)) => {
-            // Without what something is nothing without there is no other file.
+            // If the attribute is required, the file without it does not load and there is nothing
+            // to compare.
             let differs = others.is_ok_and(|others| others.spec != stack.spec);
-            assert!(!differs, "{at} does something");
+            assert!(!differs, "{at} is listed as ignored but changes the spec");
             Fate::Idle
         }
         Ok(_) => Fate::Taken,
@@ -386,7 +392,8 @@ fn fate(file: &Value, at: &str) -> Result<Fate, String> {
     })
 }
 
-/// What people have written of attributes, by title and name: what each does on one node, and on several.
+/// Parses the handwritten single-node and multi-node descriptions, keyed by section title and
+/// attribute name.
 fn told(page: &str) -> BTreeMap<(&str, &str), (&str, &str)> {
     let (mut told, mut title) = (BTreeMap::new(), "");
     for line in page.lines() {
@@ -453,7 +460,7 @@ fn list(schema: &Schema, told: &BTreeMap<(&str, &str), (&str, &str)>) -> String 
                     Ok(Fate::Refused(why)) => partly.push(format!("`{name}`: {why}")),
                     other => {
                         let why = other.err().unwrap_or_default();
-                        wrong.push(format!("{leaf}: {name} is not refused as it should be: {why}"));
+                        wrong.push(format!("{leaf}: expected {name} to be rejected: {why}"));
                     }
                 }
             }
@@ -470,17 +477,17 @@ fn list(schema: &Schema, told: &BTreeMap<(&str, &str), (&str, &str)>) -> String 
             let (refused, idle) = (refused.join("; "), all(words(idle)));
             let (one, several) = told.get(&(title, name.as_str())).copied().unwrap_or_default();
             if !taken.is_empty() && (one.is_empty() || several.is_empty()) {
-                wrong.push(format!("{at}: the page does not say what it does"));
+                wrong.push(format!("{at}: missing description in docs/compose.md"));
             }
             let _ = writeln!(text, "| `{name}` | {one} | {several} | {idle} | {refused} |");
         }
     }
-    assert!(wrong.is_empty(), "these are needed, or better samples:\n{}", wrong.join("\n"));
+    assert!(wrong.is_empty(), "fix the documentation or the samples for these attributes:\n{}", wrong.join("\n"));
     text
 }
 
 #[test]
-fn the_documentation_lists_what_becomes_of_every_attribute() {
+fn docs_list_support_status_of_every_attribute() {
     let schema = files().remove(&format!("{ROOT}/schema/compose-spec.json")).unwrap();
     let schema = Schema(serde_json::from_slice(&schema).unwrap());
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/compose.md");
@@ -492,6 +499,6 @@ fn the_documentation_lists_what_becomes_of_every_attribute() {
     } else {
         let lines = wanted.lines().filter(|line| !found.lines().any(|own| own == *line));
         let lines: Vec<&str> = lines.collect();
-        assert!(found == wanted, "SHOAL_BLESS=1 writes these anew:\n{}", lines.join("\n"));
+        assert!(found == wanted, "docs/compose.md is out of date; run with SHOAL_BLESS=1 to regenerate these lines:\n{}", lines.join("\n"));
     }
 }

@@ -1,6 +1,7 @@
-//! Projects of several files, each read with its own variables: what is included, extended and named.
+//! Tests for multi-file projects (`include`, `extends`, `env_file`) and the variable scope of each
+//! file.
 
-// It is all test.
+// Test code.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -9,7 +10,7 @@ use std::io::ErrorKind;
 use serde_json::{Value, json};
 use shoal_compose::{Diagnostic, LoadOptions, SourceFile, Stack, load, load_stack};
 
-/// Files below `/srv/shop`, where `compose.yml` is the first.
+/// In-memory files under `/srv/shop`, with `compose.yml` as the entry point.
 struct Files(BTreeMap<String, String>);
 
 impl Files {
@@ -35,7 +36,7 @@ impl Files {
         self.0.get(path).cloned().ok_or(ErrorKind::NotFound.into())
     }
 
-    /// As `ctl stack config` prints it, with the warnings.
+    /// Returns the project as `ctl stack config` prints it, and the warnings.
     fn config(&self) -> (Value, Vec<Diagnostic>) {
         let read = |path: &str| self.read(path);
         let loaded = self.with(|files, options| load(files, options, &read));
@@ -51,7 +52,7 @@ impl Files {
 }
 
 #[test]
-fn a_file_that_two_projects_extend_has_the_variables_of_each() {
+fn extended_file_uses_variables_of_each_project() {
     let files = Files::new(&[
         (
             "compose.yml",
@@ -73,7 +74,7 @@ fn a_file_that_two_projects_extend_has_the_variables_of_each() {
 }
 
 #[test]
-fn what_an_included_project_reads_from_variables_it_finds_in_its_own_env_file() {
+fn included_project_uses_its_own_env_file() {
     let included = "
 services:
   web:
@@ -104,13 +105,13 @@ configs: {token: {environment: TOKEN}}
     let (project, warnings) = files.config();
     let web = &project["services"]["web"];
     assert_eq!(web["environment"], json!({"TOKEN": "secret", "A": "<secretout>"}));
-    // The project itself has none of it.
+    // The included project's variables do not leak into the parent.
     assert_eq!(project["services"]["other"]["environment"], json!({"A": "<>"}));
     assert_eq!(warnings.len(), 1, "{warnings:?}");
 }
 
 #[test]
-fn a_dollar_in_an_env_file_is_warned_of_at_its_line_which_is_not_shown() {
+fn env_file_warning_gives_location_without_value() {
     let services = "services: {a: {image: a, env_file: app.env}, b: {image: b, env_file: app.env, label_file: labels}}";
     let files = Files::new(&[
         ("compose.yml", &format!("include: [in/compose.yml]\n{services}")),
@@ -131,7 +132,7 @@ fn a_dollar_in_an_env_file_is_warned_of_at_its_line_which_is_not_shown() {
 }
 
 #[test]
-fn a_service_that_can_not_be_extended_is_told_of_alone() {
+fn failed_extends_reports_no_follow_up_errors() {
     for text in ["a: {extends: b}, b: {extends: a}", "a: {extends: no}"] {
         let errors = Files::new(&[("compose.yml", &format!("services: {{{text}}}"))]).stack();
         let errors = errors.unwrap_err();
@@ -140,7 +141,7 @@ fn a_service_that_can_not_be_extended_is_told_of_alone() {
 }
 
 #[test]
-fn extensions_may_be_called_as_one_likes() {
+fn extension_names_do_not_collide_with_internal_keys() {
     let files = Files::new(&[
         (
             "compose.yml",
@@ -153,11 +154,11 @@ fn extensions_may_be_called_as_one_likes() {
     ]);
     let (project, _) = files.config();
     assert_eq!(project["x-list"], json!([{"x-of-the-project": 1}, {"x-of-the-project": 2}]));
-    assert!(files.stack().unwrap().paths.is_empty(), "/srv/a is any host's");
+    assert!(files.stack().unwrap().paths.is_empty(), "/srv/a is a host path, not a project path");
 }
 
 #[test]
-fn files_that_include_others_twice_are_read_once() {
+fn repeated_includes_are_read_once() {
     let twice = |number| format!("include: [i{0}.yml, i{0}.yml]", number + 1);
     let mut files: Vec<(String, String)> =
         (0..20).map(|number| (format!("i{number}.yml"), twice(number))).collect();

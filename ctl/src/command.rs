@@ -1,4 +1,4 @@
-//! The commands, and what each is given.
+//! Defines the top-level command line and dispatches to subcommands.
 
 mod build;
 mod cluster;
@@ -38,22 +38,22 @@ use crate::client::{self, Client, Freshness};
 pub(crate) use crate::ui::listing::{Ids, Listing};
 use crate::ui::output;
 
-/// What people need first; the rest is in the list below it.
-const FIRST: &str = "To begin with:
-  ctl stack deploy -f FILE   make what a compose file says, and wait until it runs
-  ctl stack ps STACK         its tasks: where, since when, and what is wrong
-  ctl service logs SERVICE   what it writes; -f goes on
-  ctl service scale NAME=N   as many of it
-  ctl stack rm STACK         stop and remove all of it
-  ctl node ls                the hosts
-  ctl run -it IMAGE          a single container
-  ctl ps                     what runs on this node
-  ctl exec -it NAME sh       a shell in a container
-  ctl inspect NAME           all that is known of anything";
+/// The most common commands, shown above the full command list.
+const FIRST: &str = "Common commands:
+  ctl stack deploy -f FILE   Deploy a compose file and wait until it is running
+  ctl stack ps STACK         List the tasks in a stack
+  ctl service logs SERVICE   Fetch the logs of a service (-f to follow)
+  ctl service scale NAME=N   Set the number of replicas
+  ctl stack rm STACK         Stop and remove a stack
+  ctl node ls                List nodes
+  ctl run -it IMAGE          Run a standalone container
+  ctl ps                     List containers on this node
+  ctl exec -it NAME sh       Open a shell in a container
+  ctl inspect NAME           Show details of any object";
 
-/// Runs containers on one host or many: deploys compose files, shows and changes what runs.
+/// Deploy compose files and manage containers on one or more hosts.
 ///
-/// Talks to the agent on this host through its socket.
+/// Connects to the agent on this host through its Unix socket.
 #[derive(Debug, Parser)]
 #[command(
     name = "ctl",
@@ -64,7 +64,7 @@ const FIRST: &str = "To begin with:
     before_help = FIRST
 )]
 pub(crate) struct Cli {
-    /// The agent's socket
+    /// Agent socket to connect to
     #[arg(
         long,
         global = true,
@@ -74,27 +74,27 @@ pub(crate) struct Cli {
     )]
     host: String,
 
-    /// As --host, before the command
+    /// Short form of --host; must precede the command
     #[arg(short = 'H', value_name = "URL")]
     socket: Option<String>,
 
-    /// Be content with what this manager knows, even when it is cut off from the others
+    /// Allow stale reads from this manager, even if it cannot reach the other managers
     #[arg(long, global = true)]
     stale: bool,
 
-    /// Show the version of ctl
+    /// Print version information and quit
     #[arg(short = 'v', short_alias = 'V', long, action = ArgAction::Version)]
     version: (),
 
-    /// Folder of Docker's config.json [default: DOCKER_CONFIG, else ~/.docker]
-    #[arg(long, value_name = "FOLDER")]
+    /// Directory containing Docker's config.json [default: DOCKER_CONFIG, else ~/.docker]
+    #[arg(long, value_name = "DIR")]
     config: Option<PathBuf>,
 
-    /// Docker's client tells more of itself then; this one tells all that there is
+    /// Ignored; accepted for Docker compatibility
     #[arg(short = 'D', long, hide = true)]
     debug: bool,
 
-    /// As --debug
+    /// Ignored; accepted for Docker compatibility
     #[arg(short, long, hide = true, value_parser = ["debug", "info", "warn", "error", "fatal"])]
     log_level: Option<String>,
 
@@ -106,70 +106,70 @@ pub(crate) struct Cli {
 enum Command {
     /// Show the versions of ctl and of the agent
     Version(info::Version),
-    /// Show the cluster and the node that answers
+    /// Display information about the cluster and this node
     Info(inspect::Look),
-    /// The cluster as a whole
+    /// Manage the cluster
     #[command(subcommand)]
     Cluster(cluster::Command),
-    /// Nodes of the cluster
+    /// Manage nodes
     #[command(subcommand)]
     Node(node::Command),
-    /// Stacks: services deployed together from a compose file
+    /// Manage stacks (services deployed from a compose file)
     #[command(subcommand)]
     Stack(stack::Command),
-    /// Services
+    /// Manage services
     #[command(subcommand)]
     Service(service::Command),
-    /// Secrets: data that services' tasks are given as files, and that is shown to nobody else
+    /// Manage secrets
     #[command(subcommand)]
     Secret(secret::Command),
-    /// Configs: data that services' tasks are given as files or variables
+    /// Manage configs
     #[command(subcommand)]
     Config(config::Command),
-    /// Networks
+    /// Manage networks
     #[command(subcommand)]
     Network(network::Command),
-    /// Volumes on this node
+    /// Manage volumes on this node
     #[command(subcommand)]
     Volume(volume::Command),
-    /// Images on this node
+    /// Manage images on this node
     #[command(subcommand)]
     Image(image::Command),
-    /// List the images on this node, as "ctl image ls"
+    /// List images on this node (alias for "ctl image ls")
     Images(image::Ls),
-    /// Remove images from this node, as "ctl image rm"
+    /// Remove images from this node (alias for "ctl image rm")
     Rmi(image::Rm),
-    /// Make an image of a tar archive of a root file system, as "ctl image import"
+    /// Create an image from a filesystem tarball (alias for "ctl image import")
     Import(Box<image::import::Import>),
-    /// Give an image another name, as "ctl image tag"
+    /// Tag an image (alias for "ctl image tag")
     Tag(image::Tag),
     Build(Late<build::Build>),
-    /// What builds leave for the next ones
+    /// Manage builds and the build cache
     #[command(subcommand)]
     Builder(build::Builder),
-    /// Show what an image was made of, as "ctl image history"
+    /// Show the history of an image (alias for "ctl image history")
     History(image::history::History),
-    /// Write images as a tar archive, as "ctl image save"
+    /// Save images to a tar archive (alias for "ctl image save")
     Save(image::archive::Save),
-    /// Take in the images of an archive, as "ctl image load"
+    /// Load images from a tar archive (alias for "ctl image load")
     Load(image::archive::Load),
-    /// What takes room on this node, and how to have it back
+    /// Show and reclaim disk space on this node
     #[command(subcommand)]
     System(system::Command),
-    /// Fetch an image from its registry, as "ctl image pull"
+    /// Download an image from a registry (alias for "ctl image pull")
     Pull(image::pull::Pull),
-    /// Send an image of this node to its registry, as "ctl image push"
+    /// Upload an image to a registry (alias for "ctl image push")
     Push(image::push::Push),
-    /// The cluster's own registry: what it has, and who may use it
+    /// Manage the built-in registry and its users
     #[command(subcommand)]
     Registry(registry::Command),
-    /// Log in at a registry, so that its images can be had
+    /// Log in to a registry
     Login(login::Login),
-    /// Forget the login at a registry
+    /// Log out from a registry
     Logout(login::Logout),
-    /// Show what happens in the cluster: who has changed what, and what becomes of tasks
+    /// Show cluster events
     Events(events::Events),
-    /// Single containers on this node; the same commands stand alone
+    /// Manage standalone containers on this node
     #[command(subcommand)]
     Container(container::Command),
     #[command(flatten)]
@@ -182,10 +182,11 @@ enum Command {
 }
 
 impl Cli {
-    /// What was typed, as Docker would take it.
+    /// Parses a command line using Docker's conventions.
     ///
     /// # Errors
-    /// Nothing that there is, or somebody asks for help.
+    ///
+    /// Returns a clap error if the arguments are invalid or request help or the version.
     pub(crate) fn read(words: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
         let mut words: Vec<OsString> = words.into_iter().collect();
         if let Some(folder) = docker_config::folder(&words) {
@@ -207,9 +208,9 @@ impl Cli {
         let render_help =
             |words| help::with_groups(Self::command()).try_get_matches_from(words).err();
         Err(match error.kind() {
-            // With the switches as they are written.
+            // Parse again so that help shows boolean flags without their optional values.
             ErrorKind::DisplayHelp => render_help(words).unwrap_or(error),
-            // Nothing but a group, and perhaps where the agent is: its help, and no mistake, as in Docker.
+            // As in Docker, a command group without a subcommand prints its help and succeeds.
             ErrorKind::MissingSubcommand | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
                 words.push("-h".into());
                 render_help(words).unwrap_or(error)
@@ -220,8 +221,8 @@ impl Cli {
 }
 
 impl Command {
-    /// The exit code when the command was not even begun: `run` has Docker's, as 1 could be that
-    /// of what it was to run.
+    /// Returns the exit code for a failure before the command starts. `run` uses Docker's 125,
+    /// because 1 could be the container's exit code.
     fn refused(&self) -> u8 {
         match self {
             Self::Alone(container::Command::Run(_))
@@ -232,7 +233,7 @@ impl Command {
 }
 
 pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
-    // These need no agent.
+    // These commands work without an agent.
     match &cli.command {
         Command::Version(args) => return info::version(&cli.host, args).await,
         Command::Completion(args) => return args.run().map(|()| ExitCode::SUCCESS),
@@ -260,7 +261,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
             .is_some_and(|status: &tonic::Status| status.code() == tonic::Code::NotFound)
     };
     let done = match dispatch(&mut client, cli.command, load).await {
-        // The words come before the hint.
+        // Print the error before the suggestion.
         Err(error) if is_missing(&error) => {
             output::complain(&error);
             Ok(ExitCode::FAILURE)
@@ -327,18 +328,18 @@ mod tests {
     }
 
     #[test]
-    fn no_two_options_of_a_command_have_one_name() {
+    fn option_names_are_unique() {
         Cli::command().debug_assert();
         bool_flag::taught(Cli::command()).debug_assert();
     }
 
-    /// The command with its fields, as Debug has them.
+    /// Returns the `Debug` output of the parsed command.
     fn debug(line: &str) -> String {
         format!("{:?}", read(line).command)
     }
 
     #[test]
-    fn all_behind_the_image_or_container_is_the_command() {
+    fn arguments_after_image_or_container_form_the_command() {
         for line in [
             "ctl run --entrypoint sh app -c ok",
             "ctl create app -p 80 --name x",
@@ -357,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn switches_take_a_value_and_the_last_one_holds() {
+    fn bool_flags_accept_values_and_last_wins() {
         for (line, shown) in [
             ("ctl run --rm=false app", "rm: false"),
             ("ctl run --init=true app", "init: true"),
@@ -378,13 +379,13 @@ mod tests {
     }
 
     #[test]
-    fn what_only_docker_has_is_told_with_the_reason() {
+    fn unsupported_docker_options_are_explained() {
         for (line, why) in [
-            ("ctl run --cpu-count 1 app", "it is for Windows"),
-            ("ctl pull -a app", "each tag is pulled by its name"),
-            ("ctl --host unix:///a volume create --type x", "a volume is one node's"),
-            ("ctl update --kernel-memory=5m app", "the kernel has it no more"),
-            ("ctl secret create --driver vault key -", "the managers keep secrets"),
+            ("ctl run --cpu-count 1 app", "it applies only to Windows"),
+            ("ctl pull -a app", "pull each tag by name"),
+            ("ctl --host unix:///a volume create --type x", "volumes are local to a node"),
+            ("ctl update --kernel-memory=5m app", "the kernel has removed this limit"),
+            ("ctl secret create --driver vault key -", "the managers store secrets"),
             ("ctl compose up", "ctl stack deploy"),
             ("ctl swarm init", "ctl cluster"),
         ] {
@@ -396,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_alone_shows_its_help_wherever_the_agent_is() {
+    fn group_without_subcommand_shows_help() {
         for line in [
             "ctl",
             "ctl --host unix:///a",
@@ -411,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn what_dockers_client_takes_before_the_command_is_taken() {
+    fn accepts_docker_global_options() {
         assert_eq!(read("ctl -D --log-level debug -H unix:///a ps").host, "unix:///a");
         for flag in ["-v", "-V", "--version"] {
             let shown = Cli::read(["ctl", flag].map(OsString::from)).unwrap_err();
@@ -420,9 +421,9 @@ mod tests {
         assert!(debug("ctl volume create --name data").contains("Some(\"data\")"));
     }
 
-    /// `rm -f "$ID"` of a script that has found no id: what is not there is no failure, and this is one.
+    /// `rm -f` ignores missing objects, but `rm -f "$ID"` with an empty `ID` must still fail.
     #[test]
-    fn an_empty_name_is_none_that_could_be_gone() {
+    fn forced_removal_rejects_empty_name() {
         for words in
             [&["rm", "-f", ""][..], &["volume", "rm", "-f", ""], &["network", "rm", "-f", ""]]
         {
@@ -431,9 +432,10 @@ mod tests {
         }
     }
 
-    /// `--host` is the agent's socket, but for a service's lines of /etc/hosts.
+    /// `--host` normally selects the agent socket, but in `service create` it adds an /etc/hosts
+    /// entry.
     #[test]
-    fn a_service_has_hosts_of_its_own() {
+    fn service_host_flag_does_not_set_socket() {
         let line = "ctl --host unix:///a service create --host db:10.0.0.1 web";
         assert_eq!(Cli::try_parse_from(line.split(' ')).unwrap().host, "unix:///a");
         let line = "ctl service create --socket unix:///b web";

@@ -1,5 +1,5 @@
-//! `ctl`: the command line of Shoal. One file a command; what they share is the connection, the
-//! printer and the wait for services to come up.
+//! `ctl`, Shoal's command-line client. Each command has its own module; they share the agent
+//! connection, output formatting and rollout progress.
 
 mod cli;
 mod command;
@@ -21,7 +21,7 @@ async fn main() -> ExitCode {
     let cli = match Cli::read(std::env::args_os()) {
         Ok(cli) => cli,
         Err(error) => {
-            // Where that can't be printed, the exit code still tells.
+            // If printing fails, the exit code still signals the error.
             let _ = error.print();
             return ExitCode::from(wrong_usage(error.exit_code()));
         }
@@ -36,7 +36,8 @@ async fn main() -> ExitCode {
     }
 }
 
-/// 125 for `run`, as Docker has it: 2 could be the command's own.
+/// Returns the exit code for a usage error. `run` uses Docker's 125, because 2 could be the
+/// container's exit code.
 fn wrong_usage(code: i32) -> u8 {
     let words: Vec<OsString> = std::env::args_os().collect();
     match code {

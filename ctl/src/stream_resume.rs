@@ -1,5 +1,5 @@
-//! What is followed goes on when the agent that it comes from is stopped, crashes or is upgraded: it is asked
-//! for again; logs from the last lines on, and what was shown already is left out.
+//! Resumes streams after the agent stops, crashes or is upgraded. Log streams restart from the last
+//! timestamp and skip entries that were already shown.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -10,40 +10,42 @@ use shoal_proto::v1::LogEntry;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-/// An agent that is not back after this long does not come back by itself.
+/// How long to keep retrying before giving up on the agent.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// An answer that takes longer to be refused had somebody who worked on it: managers wait for a leader for less.
+/// A call that fails after this long had reached a working agent, so the retry deadline is reset.
+/// It is longer than the managers' wait for a leader.
 const LONG: Duration = Duration::from_secs(10);
-/// Before something is asked for again.
+/// Delay between retries.
 pub(crate) const RETRY: Duration = Duration::from_millis(200);
 
-/// How far each task's log was shown: the last line's time, and how many lines have that time.
+/// Per task, the timestamp of the last entry shown and the number of entries with that timestamp.
 type Shown = BTreeMap<String, (Timestamp, usize)>;
 
-/// Where an entry stands after those that were shown.
+/// A log entry's position relative to the entries already shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Place {
-    /// It is one of them.
+    /// The entry was already shown.
     Shown,
     Next,
-    /// After it was asked again the last one has not come any more: it was deleted, and others with it perhaps.
+    /// The last entry shown was not replayed after reconnecting. It was rotated out, so later
+    /// entries may be lost too.
     AfterGap,
 }
 
-/// What is shown in place of lines that may be missing.
+/// Notice printed where log lines may be missing.
 pub(crate) const GAP: &str =
-    "lines may be missing here: the log was full and went on while nobody could read it";
+    "lines may be missing here: the log was rotated while the connection was down";
 
-/// Remembers what was shown.
+/// Deduplicates log entries across reconnects.
 #[derive(Debug, Default)]
 pub(crate) struct Resume {
     shown: Shown,
-    /// Of the connection before: what comes again.
+    /// Positions reached on the previous connection, up to which entries are replays.
     again: Shown,
 }
 
 impl Resume {
-    /// An entry that has come; it counts as shown.
+    /// Classifies a received entry and records it as shown.
     pub(crate) fn take(&mut self, entry: &LogEntry) -> Place {
         let Some(time) = entry.time else { return Place::Next };
         let order = |time: &Timestamp| (time.seconds, time.nanos);
@@ -73,8 +75,8 @@ impl Resume {
         place
     }
 
-    /// A new connection begins. Returns from which time on it is to tell; none when nothing was
-    /// shown yet.
+    /// Prepares for a new connection. Returns the timestamp to resume from, or `None` if nothing
+    /// has been shown.
     pub(crate) fn begin_again(&mut self) -> Option<Timestamp> {
         self.again = self.shown.clone();
         let times = self.shown.values().map(|(time, _)| *time);
@@ -82,7 +84,7 @@ impl Resume {
     }
 }
 
-/// Whether the connection broke, and not the request.
+/// Returns whether `status` indicates a connection failure rather than a rejected request.
 pub(crate) fn is_broken(status: &Status) -> bool {
     matches!(
         status.code(),
@@ -90,15 +92,16 @@ pub(crate) fn is_broken(status: &Status) -> bool {
     )
 }
 
-/// Whether what was being followed is to be asked for again: the agent was stopped, or could not keep up.
+/// Returns whether a stream should be reopened because the agent stopped or the stream fell behind.
 pub(crate) fn is_over(status: &Status) -> bool {
     is_broken(status) || status.code() == Code::DataLoss
 }
 
-/// Asks until an agent answers.
+/// Retries a call while the agent is unreachable.
 ///
 /// # Errors
-/// It answers with a refusal, or nobody does for a minute.
+///
+/// Returns an error if the agent rejects the request or stays unreachable for a minute.
 pub(crate) async fn ask_again<T>(
     mut ask: impl AsyncFnMut() -> Result<T, Status>,
 ) -> Result<T, Status> {
@@ -112,7 +115,7 @@ pub(crate) async fn ask_again<T>(
                 }
                 if Instant::now() >= until {
                     return Err(Status::unavailable(format!(
-                        "the agent does not answer any more ({}); what was begun goes on without it",
+                        "the agent is not responding ({}); work that has already started continues",
                         status.message()
                     )));
                 }
@@ -137,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_connection_shows_what_the_first_has_not() {
+    fn reconnect_skips_entries_already_shown() {
         let mut resume = Resume::default();
         assert_eq!(resume.begin_again(), None);
         let first = [("a", 1, "x"), ("b", 5, "y"), ("a", 2, "z"), ("a", 2, "z")];
@@ -156,11 +159,11 @@ mod tests {
         let places = second.map(|(task, at, line)| resume.take(&entry(task, at, line)));
         use Place::{AfterGap, Next, Shown};
         assert_eq!(places, [Shown, Shown, Shown, Next, Shown, Next]);
-        // And again, from there.
+        // Reconnect a second time.
         assert_eq!(resume.begin_again().unwrap().seconds, 2);
         assert_eq!(resume.take(&entry("a", 2, "z")), Shown);
         assert_eq!(resume.take(&entry("b", 6, "n")), Shown);
-        // One log goes on where it was, and of the other what comes next is gone with what was shown.
+        // Log `a` resumes normally, while log `b` has rotated past its last shown entry.
         assert_eq!(resume.begin_again().unwrap().seconds, 2);
         let third = [("a", 2, "z"), ("a", 9, "x"), ("b", 8, "x"), ("b", 9, "x")];
         let places = third.map(|(task, at, line)| resume.take(&entry(task, at, line)));

@@ -1,7 +1,7 @@
-//! Templates as Go's text/template and Docker's `--format` have them. Pure: a template and a value make a text.
+//! Go `text/template` implementation for Docker's `--format` option. Performs no I/O.
 //!
-//! It follows the semantics of <https://pkg.go.dev/text/template>, with Docker's functions beside Go's; `call` and
-//! the escapes of web pages are left out.
+//! It follows <https://pkg.go.dev/text/template> and adds Docker's functions. `call`, `html` and
+//! `js` are not supported.
 
 mod function;
 mod lex;
@@ -15,17 +15,17 @@ use shoal_docker::{Nothing, Value};
 
 pub(crate) use printf::quoted;
 
-/// A text with actions in it: `{{.Name}} is {{.State | upper}}`.
+/// A parsed template, such as `{{.Name}} is {{.State | upper}}`.
 #[derive(Debug, Clone)]
 pub(crate) struct Template {
     source: String,
     tree: parse::Tree,
 }
 
-/// What is wrong with a template, or with its use, and where.
+/// A parse or execution error with its position in the template.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Error {
-    /// Bytes before it.
+    /// Byte offset in the source.
     at: usize,
     what: String,
 }
@@ -44,26 +44,32 @@ impl Error {
 }
 
 impl Template {
+    /// Parses a template.
+    ///
     /// # Errors
-    /// What is wrong with it, with line and column.
+    ///
+    /// Returns a syntax error with its line and column.
     pub(crate) fn parse(source: &str) -> Result<Self, String> {
         let tree = lex::pieces(source).and_then(|pieces| parse::tree(source, pieces));
         let tree = tree.map_err(|error| error.show(source))?;
         Ok(Self { source: source.to_owned(), tree })
     }
 
-    /// The text that it makes of a value.
+    /// Renders the template for `value`.
     ///
     /// # Errors
-    /// The value does not have what is asked for, or a function can't do anything with it.
+    ///
+    /// Returns an error if a field does not exist or a function gets invalid arguments.
     pub(crate) fn render(&self, value: &Value) -> Result<String, String> {
         run::run(&self.tree, value, false).map_err(|error| error.show(&self.source))
     }
 
-    /// The text that it makes of the heads of columns: as in Docker, functions that change texts leave them.
+    /// Renders a table's header row. As in Docker, string-transforming functions leave headers
+    /// unchanged.
     ///
     /// # Errors
-    /// As of [`Self::render`].
+    ///
+    /// Fails in the same cases as [`Self::render`].
     pub(crate) fn heads(&self, heads: &Value) -> Result<String, String> {
         run::run(&self.tree, heads, true).map_err(|error| error.show(&self.source))
     }

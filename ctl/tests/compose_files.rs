@@ -1,4 +1,4 @@
-//! Which compose files `ctl stack config` finds, and what it reads them with. No agent is needed.
+//! Tests how `ctl stack config` finds compose files and their variables. No agent is required.
 
 #![allow(clippy::unwrap_used)]
 
@@ -9,10 +9,10 @@ use std::process::Command;
 
 use serde_json::Value;
 
-/// A folder with files in it.
+/// A temporary project directory.
 struct Project(tempfile::TempDir);
 
-/// What a command has printed.
+/// The stdout and stderr of a command.
 struct Said {
     out: String,
     warnings: String,
@@ -29,12 +29,12 @@ impl Project {
         Self(folder)
     }
 
-    /// Without links on the way.
+    /// Returns the path of `name` under the canonicalized project directory.
     fn path(&self, name: &str) -> PathBuf {
         self.0.path().canonicalize().unwrap().join(name)
     }
 
-    /// `ctl stack config` in one of its folders, with those variables alone.
+    /// Runs `ctl stack config` in a project subdirectory with only the given environment variables.
     fn config(&self, folder: &str, args: &[&str], environment: &[(&str, &str)]) -> Said {
         let mut command = Command::new(env!("CARGO_BIN_EXE_ctl"));
         command.args(["stack", "config"]).args(args).current_dir(self.path(folder));
@@ -54,7 +54,7 @@ impl Project {
 const APP: &str = "services: {a: {build: ., environment: {TAG: '$TAG', MORE: '$MORE'}}, b: {image: b, profiles: [dev]}}";
 
 #[test]
-fn the_env_file_that_names_the_compose_file_counts_beside_the_one_next_to_it() {
+fn merges_env_files_from_cwd_and_compose_file_dir() {
     let named =
         "COMPOSE_FILE=deploy/app.yml\nCOMPOSE_PROJECT_NAME=shop\nCOMPOSE_PROFILES=dev\nTAG=here";
     let project = Project::new(&[
@@ -69,9 +69,9 @@ fn the_env_file_that_names_the_compose_file_counts_beside_the_one_next_to_it() {
     assert_eq!(a["environment"]["TAG"], "here");
     assert_eq!(a["environment"]["MORE"], "here/more");
     assert_eq!(a["build"]["context"], project.path("deploy").to_str().unwrap());
-    // The caller's go before both.
+    // The process environment overrides both files.
     assert_eq!(project.model("", &[("TAG", "own")])["services"]["a"]["environment"]["TAG"], "own");
-    // With -f only the file's own folder counts.
+    // With -f, only the .env next to the compose file is read.
     let alone = project.config("", &["-f", "deploy/app.yml"], &[]);
     assert!(
         alone.out.contains("name: deploy") && alone.out.contains("TAG: there"),
@@ -81,7 +81,7 @@ fn the_env_file_that_names_the_compose_file_counts_beside_the_one_next_to_it() {
 }
 
 #[test]
-fn a_compose_file_in_a_folder_above_is_found_with_its_env_file() {
+fn finds_compose_and_env_file_in_parent_dir() {
     let project = Project::new(&[
         ("compose.yml", APP),
         (".env", "TAG=above\nMORE=above"),
@@ -94,7 +94,7 @@ fn a_compose_file_in_a_folder_above_is_found_with_its_env_file() {
 }
 
 #[test]
-fn variables_of_compose_say_which_files_are_read() {
+fn compose_variables_select_files() {
     let project = Project::new(&[
         ("compose.yml", APP),
         ("over.yml", "services: {a: {environment: {OVER: 'yes'}}}"),
@@ -115,9 +115,9 @@ fn variables_of_compose_say_which_files_are_read() {
     assert!(said.out.contains("MORE: two") && said.out.contains("TAG: \"\""), "{}", said.out);
 }
 
-/// Dify has its usual database so.
+/// Dify uses this pattern for its default database.
 #[test]
-fn a_service_with_a_profile_without_a_name_is_there_unless_others_are_asked_for() {
+fn empty_profile_is_active_only_by_default() {
     let text = "services: {a: {image: a, profiles: ['', one]}, b: {image: b, profiles: [two]}}";
     let project = Project::new(&[("compose.yml", text)]);
     let services = |args: &[&str], environment: &[(&str, &str)]| {
@@ -131,8 +131,8 @@ fn a_service_with_a_profile_without_a_name_is_there_unless_others_are_asked_for(
 }
 
 #[test]
-fn a_dollar_in_an_env_file_is_warned_of_at_its_line() {
-    // The file that all read names it too.
+fn warns_once_about_unset_variable_in_env_file() {
+    // .env is read twice: for interpolation and as an env_file.
     let over = "services: {a: {env_file: .env}}";
     let project = Project::new(&[
         ("compose.yml", APP),
@@ -148,10 +148,10 @@ fn a_dollar_in_an_env_file_is_warned_of_at_its_line() {
     assert_eq!(said.warnings.lines().count(), 1, "{}", said.warnings);
 }
 
-/// A link to the latest release gives each the same name, and a program that was started without a shell knows
-/// where it is.
+/// Deploying through a `current` symlink gives every release the same project name. `$PWD` also
+/// works when no shell has set it.
 #[test]
-fn the_folder_is_called_as_the_caller_has_it() {
+fn project_dir_follows_logical_pwd() {
     let text = "services: {a: {image: a, volumes: ['$PWD/data:/data', '../shared:/shared']}}";
     let project = Project::new(&[("releases/7/compose.yml", text)]);
     symlink("releases/7", project.path("current")).unwrap();
@@ -168,7 +168,7 @@ fn the_folder_is_called_as_the_caller_has_it() {
     let environment = [("PWD", by_link.to_str().unwrap())];
     let above = project.config("current", &["-f", "../above.yml"], &environment).out;
     assert!(above.contains(project.path("data").to_str().unwrap()), "{above}");
-    // One that is about another folder says nothing.
+    // A PWD that points to another directory does not determine the project directory.
     for environment in [&[][..], &[("PWD", "/")]] {
         let model = project.model("current", environment);
         assert_eq!(model["name"], "7");

@@ -1,8 +1,10 @@
-//! Small writes committed each second by a group of one, with 1 and 64 clients, beside what the disk
-//! itself does: writes of the same size, each with its sync, one after the other. The three take
-//! turns; medians are printed. Run by `make bench`; `SHOAL_BENCH_DIR` is the disk to measure.
+//! Benchmarks small commits per second on a single-member Raft group, with 1 and 64 clients.
+//!
+//! The baseline is sequential writes of the same size, each followed by fdatasync. Runs are
+//! interleaved, and medians are reported. Run with `make bench`; `SHOAL_BENCH_DIR` selects the
+//! disk.
 
-#![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout)] // a bench
+#![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout)] // Benchmark code.
 
 use std::fs::File;
 use std::io::{Seek, SeekFrom, Write};
@@ -18,7 +20,7 @@ use shoal_proto::v1::StackSpec;
 
 const ROUNDS: usize = 5;
 const ROUND: Duration = Duration::from_secs(1);
-/// About what an entry of these writes takes on disk.
+/// Approximate on-disk size of one log entry, in bytes.
 const RECORD: usize = 256;
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
@@ -41,10 +43,10 @@ async fn main() {
         batches.push(batch);
     }
     let (disk, one, many) = (median(disk), median(one), median(many));
-    println!("writes of {RECORD} bytes with their sync, one after the other: {disk:.0}/s");
-    println!("commits, 1 client: {one:.0}/s, {:.2} x of that", one / disk);
-    println!("commits, 64 clients: {many:.0}/s, {:.2} x of that", many / disk);
-    println!("changes to a sync with 64 clients: {:.1}", median(batches));
+    println!("baseline, sequential {RECORD}-byte writes with fdatasync: {disk:.0}/s");
+    println!("commits, 1 client: {one:.0}/s, {:.2} x baseline", one / disk);
+    println!("commits, 64 clients: {many:.0}/s, {:.2} x baseline", many / disk);
+    println!("commits per fdatasync, 64 clients: {:.1}", median(batches));
     raft.shutdown().await;
     std::fs::remove_dir_all(&dir).unwrap();
 }
@@ -56,7 +58,7 @@ fn median(mut figures: Vec<f64>) -> f64 {
 
 fn syncs(dir: &Path) -> f64 {
     let mut file = File::create(dir.join("syncs")).unwrap();
-    // As the log has it: the file has its size before it is written to.
+    // Preallocate the file, as the Raft log does.
     file.write_all(&vec![0; 8 << 20]).unwrap();
     file.sync_all().unwrap();
     file.seek(SeekFrom::Start(0)).unwrap();
@@ -69,7 +71,7 @@ fn syncs(dir: &Path) -> f64 {
     f64::from(count) / start.elapsed().as_secs_f64()
 }
 
-/// Commits a second, and changes in one batch.
+/// Returns commits per second and the average batch size.
 async fn commits(raft: &Raft, clients: u64) -> (f64, f64) {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
     let stop = Arc::new(AtomicBool::new(false));

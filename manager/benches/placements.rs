@@ -1,8 +1,10 @@
-//! Placements a second: 100,000 tasks of 100 services with constraints, reservations and a spread over
-//! zones and racks, given to 10, 100, 1,000, 5,000 and 10,000 nodes in one pass of the scheduler.
-//! Medians of five runs. Run by `make bench`.
+//! Benchmarks scheduler placements per second.
+//!
+//! One scheduler pass assigns 100,000 tasks of 100 services to 10, 100, 1,000, 5,000 and 10,000
+//! nodes, with constraints, reservations and a spread over zones and racks. Reports the median of
+//! five runs. Run with `make bench`.
 
-#![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout)] // a bench
+#![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout)] // Benchmark code.
 
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
@@ -54,7 +56,7 @@ fn cluster(nodes: u64) -> Store {
         let label = |name: &str, value: u64| (name.to_owned(), value.to_string());
         let labels =
             [label("zone", number % 8), label("rack", number % 64), label("disk", number % 2)];
-        // The same room in all, on however many nodes.
+        // Scale node capacity inversely with the node count.
         let share = TASKS as i64 * 4 / nodes as i64 + 1000;
         let resources =
             Resources { nano_cpus: share * 1_000_000, memory_bytes: share << 20, pids: 0 };

@@ -1,4 +1,5 @@
-//! The control API: checks what it is asked, commits it as one change, and tells what there is.
+//! The control API: serves cluster state, and validates each write and commits it as one change
+//! set.
 
 mod cluster;
 mod control;
@@ -30,16 +31,16 @@ use crate::logs::LogBroker;
 use crate::raft::Raft;
 use crate::{linearizable_read, transaction};
 
-/// A request's metadata may say how fresh an answer has to be.
+/// Request metadata key that selects the read consistency.
 const READ: &str = "shoal-read";
-/// As old as what this manager knows, even when it is cut off from the others.
+/// Metadata value that allows reading this manager's local state, even during a partition.
 const STALE: &str = "stale";
 
-/// The service; clones share it.
+/// The control API service. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Api {
     shared: Arc<Shared>,
-    /// Who asks.
+    /// The requesting user.
     author: Option<Author>,
 }
 
@@ -62,28 +63,28 @@ impl Api {
         Self { shared: Arc::new(Shared { raft, broker, node, info, join }), author: None }
     }
 
-    /// The same for one who asks.
+    /// Returns a handle that attributes changes to `author`.
     pub(crate) fn by(&self, author: Option<Author>) -> Self {
         Self { shared: Arc::clone(&self.shared), author }
     }
 
-    /// The state with everything committed before the request.
+    /// Returns a linearizable snapshot that includes everything committed before the call.
     async fn store(&self) -> Result<Store, Status> {
         linearizable_read::barrier(&self.shared.raft).await
     }
 
-    /// The same, or what is known here when the request says that this will do.
+    /// Returns a linearizable snapshot, or the local state if the request allows stale reads.
     async fn store_for<T>(&self, request: &Request<T>) -> Result<Store, Status> {
         match request.metadata().get(READ) {
             None => self.store().await,
             Some(value) if value == STALE => Ok(self.shared.raft.store()),
             Some(value) => Err(Status::invalid_argument(format!(
-                "{READ} is {value:?}; it can be {STALE:?}, or left out"
+                "invalid {READ} value {value:?}: use {STALE:?} or omit it"
             ))),
         }
     }
 
-    /// Commits what `decide` makes of the newest state; again when someone was faster.
+    /// Runs `decide` on the latest state and commits its changes, retrying on conflicts.
     async fn change<T>(
         &self,
         decide: impl Fn(&Store, &mut Context<'_>, &mut Changes) -> Result<T, Status>,

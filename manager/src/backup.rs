@@ -1,6 +1,5 @@
-//! Backups: the whole store in one file, with what tells a whole file from a damaged one. A backup
-//! holds the cluster's root key and all secrets; where autolock is on, it is sealed with the unlock
-//! key.
+//! Backup file format: the whole store with a checksum. A backup contains the root CA key and all
+//! secrets. If autolock is enabled, it is encrypted with the unlock key.
 
 use prost::Message as _;
 use sha2::{Digest, Sha256};
@@ -16,13 +15,13 @@ const VERSION: u32 = 2;
 const OPEN: u8 = 0;
 const SEALED: u8 = 1;
 const DIGEST: usize = 32;
-/// What a sealed backup is bound to.
+/// Associated data for encrypted backups.
 const PLACE: &[u8] = b"backup";
 
-/// Why a file is not restored from.
+/// Error returned when a backup cannot be restored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
-    /// Another file.
+    /// The file is not a backup.
     #[error("not a cluster backup: the file does not start with SHOAL-BACKUP")]
     Form,
     /// The backup has a different format version.
@@ -31,21 +30,22 @@ pub enum BackupError {
          restore it with the version that wrote it"
     )]
     Version(u32),
-    /// Cut off, or changed.
-    #[error("it is damaged: its checksum does not match")]
+    /// The file is truncated or modified.
+    #[error("the backup is damaged: its checksum does not match")]
     Damaged,
-    /// It needs a key.
-    #[error("it is sealed, because autolock was on: give the unlock key with --unlock-key")]
+    /// The backup is encrypted and no key was given.
+    #[error("the backup is encrypted because autolock was enabled; pass the unlock key with \
+         --unlock-key")]
     Sealed,
-    /// It needs another key.
-    #[error("the unlock key is not the one that it is sealed with")]
+    /// The unlock key is wrong.
+    #[error("cannot decrypt the backup: wrong unlock key")]
     WrongKey,
-    /// Of a version that is not understood.
-    #[error("it can't be read: {0}")]
+    /// The contents cannot be decoded, for example because of an unsupported version.
+    #[error("cannot read the backup: {0}")]
     Content(String),
 }
 
-/// The store as a file.
+/// Serializes the store as a backup file.
 pub(crate) fn encode(store: &Store) -> Vec<u8> {
     let plain = store.snapshot().encode_to_vec();
     let key = store.cluster().and_then(|cluster| UnlockKey::of(&cluster.state));
@@ -61,18 +61,19 @@ pub(crate) fn encode(store: &Store) -> Vec<u8> {
     file
 }
 
-/// What a backup holds.
+/// A decoded backup.
 pub struct Backup {
-    /// Everything.
+    /// The complete cluster state.
     pub store: Store,
-    /// The cluster's root.
+    /// The cluster's certificate authority.
     pub ca: ClusterCa,
 }
 
 impl Backup {
-    /// Reads a file that "ctl cluster backup" has written.
+    /// Decodes a file written by `ctl cluster backup`.
     ///
     /// # Errors
+    ///
     /// See [`BackupError`].
     pub fn open(file: &[u8], key: Option<&UnlockKey>) -> Result<Self, BackupError> {
         let store = decode(file, key)?;
@@ -130,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_holds_everything_and_tells_when_it_is_damaged() {
+    fn round_trips_and_detects_corruption() {
         let store = store(None);
         let file = encode(&store);
         assert_eq!(Backup::open(&file, None).unwrap().store.snapshot(), store.snapshot());

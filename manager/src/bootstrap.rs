@@ -1,4 +1,4 @@
-//! What the first leader of a cluster writes first: the cluster itself, and its own node.
+//! Cluster bootstrap: the first leader creates the cluster object and its own node.
 
 use std::num::NonZeroU64;
 use std::time::SystemTime;
@@ -15,28 +15,28 @@ use crate::transaction;
 /// The first node of a cluster.
 #[derive(Debug, Clone)]
 pub struct Founder {
-    /// Its id.
+    /// The node ID.
     pub node: NodeId,
-    /// Its name.
+    /// The node name.
     pub name: String,
-    /// Where others find it.
+    /// The advertised address.
     pub address: String,
-    /// Its number in the raft group.
+    /// The Raft member ID.
     pub raft_id: NonZeroU64,
 }
 
-/// What a manager writes first when it leads a group that it has begun alone.
+/// The initial writes of a manager that has started a single-member Raft group.
 pub struct Founding {
-    /// Its node.
+    /// The manager's own node.
     pub founder: Founder,
-    /// The root of a new cluster; none when the store has one.
+    /// The CA for a new cluster, or `None` if the store already has a CA.
     pub ca: Option<ClusterCa>,
-    /// Others that were managers are so no more: this one has begun anew without them.
+    /// Whether this is a forced recovery, which demotes all other managers.
     pub alone: bool,
 }
 
 impl Founding {
-    /// Writes what lacks, and returns when it is there.
+    /// Commits any missing bootstrap state.
     pub(crate) async fn carry_out(&self, raft: &Raft) -> Result<(), ProposeError> {
         let write = transaction::commit(raft, raft.store(), |store, context, changes| {
             self.write_missing(store, context, changes);
@@ -90,13 +90,14 @@ impl Founding {
     }
 }
 
-/// By the clock, so that of two that have begun anew from the same state the later one counts.
+/// Returns the next cluster epoch. It is based on the clock, so that the later of two recoveries
+/// from the same state wins.
 fn next_epoch(epoch: u64, now: SystemTime) -> u64 {
     let now = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     now.as_secs().max(epoch.saturating_add(1))
 }
 
-/// A node that has not been heard of yet.
+/// Builds the record for a node that has joined but not yet connected.
 pub(crate) fn joined(
     id: NodeId,
     spec: NodeSpec,
@@ -110,7 +111,7 @@ pub(crate) fn joined(
         description: Default::default(),
         status: NodeStatus {
             state: NodeState::Down.into(),
-            message: "it has joined and not been heard of since".to_owned(),
+            message: "joined but not connected yet".to_owned(),
             address: address.to_owned(),
             ..NodeStatus::default()
         },
@@ -118,7 +119,7 @@ pub(crate) fn joined(
     }
 }
 
-/// The secret part of a token, in the form of ids: letters and digits.
+/// Encodes random bits as an alphanumeric token secret, in the same format as IDs.
 pub(crate) fn secret(bits: u128) -> String {
     NodeId::from_bits(bits).to_string()
 }

@@ -1,9 +1,9 @@
-//! The cluster's own certificates: a root made when the cluster is, and one certificate a node,
-//! which both ends of every connection between nodes show (mTLS).
+//! The cluster's PKI: a root CA created with the cluster, and one certificate per node for mutual
+//! TLS between nodes.
 //!
-//! A node's certificate names the node (CN), its role (OU) and the cluster (O), as in Swarm. One
-//! of its DNS names is the same for all managers, so that a client trusts the root and the role
-//! and not an address; the other is the node's own.
+//! As in Swarm, a node certificate contains the node ID (CN), role (OU) and cluster ID (O). It has
+//! two DNS names. One is shared by all nodes with the role, so that clients verify the role rather
+//! than an address. The other is unique to the node.
 
 mod cluster;
 mod credentials;
@@ -24,82 +24,83 @@ pub use shoal_proto::v1::RootCa;
 pub(crate) use token::is_same_secret;
 pub use token::{JoinToken, TokenError, ca_digests};
 
-/// What the roots that are made here are called.
+/// Common name of generated root CAs.
 const ROOT_NAME: &str = "shoal root";
 const ROOT_KEY: &str = "root.key";
 const ROOT_CERT: &str = "root.crt";
-/// Beside the certificates' folder: what the cluster has in it needs the root that was there.
+/// Raft directory next to the certificate directory. If it has data, the original root CA is
+/// required.
 const CLUSTER_DATA: &str = "raft";
 /// DNS name in every manager's certificate.
 const MANAGER_NAME: &str = "manager.shoal.internal";
 /// DNS name in every worker's certificate.
 const WORKER_NAME: &str = "worker.shoal.internal";
 const ROOT_VALIDITY: Duration = Duration::from_secs(20 * 365 * 86_400);
-/// Clocks of nodes may differ by this much.
+/// Maximum tolerated clock skew between nodes.
 pub(crate) const CLOCK_SKEW: Duration = Duration::from_secs(3600);
 
-/// Why a certificate could not be made or read.
+/// Error returned when a certificate cannot be created, read or validated.
 #[derive(Debug, thiserror::Error)]
 pub enum CaError {
-    /// A file of the certificates' folder.
+    /// An I/O error in the certificate directory.
     #[error("certificates: {0}")]
     Io(#[from] FileError),
-    /// A key or certificate that can't be made.
+    /// A key or certificate could not be generated.
     #[error("certificates: {0}")]
     Certificate(#[from] rcgen::Error),
-    /// A file that is no key or certificate.
+    /// A file cannot be parsed as a key or certificate.
     #[error("certificates: {}: {source}; restore it from a backup", path.display())]
     Unreadable {
-        /// Which.
+        /// The file path.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The parse error.
         #[source]
         source: rcgen::Error,
     },
-    /// A certificate's file with something else in it.
+    /// A certificate file has invalid contents.
     #[error("certificates: {}: {what}; restore it from a backup", path.display())]
     Damaged {
-        /// Which.
+        /// The file path.
         path: PathBuf,
-        /// What is wrong with it.
+        /// Description of the problem.
         what: String,
     },
-    /// The root, or half of it, has gone from a cluster that is there.
+    /// The root key or certificate of an existing cluster is missing.
     #[error(
-        "certificates: {} is missing, but there is {}; restore it from a backup",
+        "certificates: {} is missing although {} exists; restore it from a backup",
         missing.display(),
         there.display()
     )]
     Missing {
-        /// The file that has gone.
+        /// The missing file.
         missing: PathBuf,
-        /// What shows that it was there.
+        /// The existing path that shows that the cluster is not new.
         there: PathBuf,
     },
-    /// A key beside a certificate of another key.
-    #[error("certificates: {} is not of the key that is with it; restore both", path.display())]
+    /// A certificate does not match its private key.
+    #[error("certificates: {} does not match its private key; restore both files", path.display())]
     KeyMismatch {
         /// The certificate's file.
         path: PathBuf,
     },
-    /// A certificate of another cluster.
-    #[error("certificates: {} is of cluster {found}, this one is {wanted}", path.display())]
+    /// The certificate belongs to another cluster.
+    #[error("certificates: {} belongs to cluster {found}, but this is cluster {wanted}", path.display())]
     OtherCluster {
         /// The certificate's file.
         path: PathBuf,
-        /// The cluster it names.
+        /// The cluster ID in the certificate.
         found: String,
-        /// This cluster.
+        /// The expected cluster ID.
         wanted: String,
     },
-    /// A root of an operator's own that can't be one.
+    /// A root CA supplied by the operator is invalid.
     #[error("the root certificate {0}")]
     Root(String),
-    /// What TLS is to work with.
+    /// The TLS configuration could not be built.
     #[error("certificates: TLS: {0}")]
     Tls(String),
-    /// A certificate that was asked for is not what was asked for.
-    #[error("the manager's answer: {0}")]
+    /// The certificate issued by a manager does not match the request.
+    #[error("invalid response from the manager: {0}")]
     Answer(String),
 }
 

@@ -1,6 +1,8 @@
-//! Replaces the cluster's root without an interruption: first all nodes come to trust both roots,
-//! then all get certificates of the next one, then it is the only one. Each step waits until every
-//! node has taken the one before; a node that is down holds it up until it is back or is removed.
+//! Rotates the cluster's root CA without downtime.
+//!
+//! First all nodes trust both CAs, then all get certificates from the new CA, and finally the old
+//! CA is dropped. Each phase starts once every node has completed the previous one. A node that is
+//! down blocks the rotation until it returns or is removed.
 
 use std::time::Duration;
 
@@ -12,10 +14,11 @@ use crate::ca::{ClusterCa, ca_digests};
 use crate::raft::{ProposeError, Raft};
 use crate::transaction;
 
-/// After a step that could not be committed.
+/// Delay before retrying a phase change that failed to commit.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Names of the nodes that have not taken the present step; empty when nothing is being replaced.
+/// Returns the names of the nodes that have not completed the current phase. Empty if no rotation
+/// is in progress.
 pub(crate) fn waiting_for(store: &Store) -> Vec<String> {
     let Some(cluster) = store.cluster() else { return Vec::new() };
     if cluster.state.next_root.is_none() {
@@ -27,7 +30,7 @@ pub(crate) fn waiting_for(store: &Store) -> Vec<String> {
     behind.map(|node| node.spec.name.clone()).collect()
 }
 
-/// The next step, when the present one is done everywhere.
+/// Returns the cluster state for the next phase, if all nodes have completed the current one.
 fn next(store: &Store) -> Option<ClusterState> {
     let mut state = store.cluster()?.state.clone();
     if state.next_root.is_none() || !waiting_for(store).is_empty() {
@@ -42,7 +45,7 @@ fn next(store: &Store) -> Option<ClusterState> {
     Some(state)
 }
 
-/// Takes the steps while this manager leads; ends when it does not any more.
+/// Advances root CA rotations until this manager loses leadership.
 pub(crate) async fn run(raft: &Raft) {
     let mut commits = raft.commits().1;
     loop {
@@ -54,7 +57,7 @@ pub(crate) async fn run(raft: &Raft) {
         });
         match step.await {
             Ok((Some(done), _)) => {
-                tracing::info!(done, "the root is being replaced");
+                tracing::info!(done, "root CA rotation advanced");
                 continue;
             }
             Ok((None, _)) => {}

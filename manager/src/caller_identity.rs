@@ -15,7 +15,7 @@ use tower::{Service, ServiceExt};
 use crate::api::Api;
 use crate::leader_proxy::MAX_REQUEST;
 
-/// The control API, which makes each change in the name of whoever has asked for it.
+/// The control API wrapped so that each change is attributed to the request's author.
 #[derive(Clone)]
 pub(crate) struct SignedApi(pub(crate) Api);
 

@@ -1,4 +1,4 @@
-//! The agents' sessions: heartbeats and statuses up, assignments down.
+//! Serves agent sessions: receives heartbeats and task statuses, and sends assignments.
 
 mod commit_feed;
 mod concurrency_limit;
@@ -45,27 +45,28 @@ use commit_feed::Feed;
 pub(crate) use concurrency_limit::Bounded;
 use reports::Writer;
 
-/// How often an agent says that it is there.
+/// Interval between agent heartbeats.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(1);
-/// How often silent nodes are looked for.
+/// Interval between heartbeat timeout checks.
 const CHECK: Duration = Duration::from_millis(100);
 
-/// A session that has begun says whose it is within this.
+/// Time within which a new session must send its Hello.
 const HELLO: Duration = Duration::from_secs(5);
 
 /// What calls cost their node ([`shoal_core::dispatch::rate_limit`]). Agents make some each time that a container starts or a layer is
 /// pulled.
 const QUESTION: Duration = Duration::from_millis(1);
-/// One that the log keeps.
+/// Rate limit cost of a call that writes to the Raft log.
 const CHANGE: Duration = Duration::from_millis(20);
-/// One that all services are looked at for.
+/// Rate limit cost of a call that scans all services.
 const SURVEY: Duration = Duration::from_millis(100);
-/// A session: it begins with all that the node is to know.
+/// Rate limit cost of opening a session, which sends a full snapshot.
 const SESSION: Duration = Duration::from_millis(100);
-/// However much the node says of its host then: it may have to begin anew at once.
+/// Cap on the size-based cost of a Hello, so that a node with a large description can still
+/// reconnect promptly.
 const LARGEST_HELLO: Duration = Duration::from_secs(4);
 
-/// The service; clones share it.
+/// The dispatcher service. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Dispatcher {
     shared: Arc<Shared>,
@@ -81,7 +82,7 @@ struct Shared {
     liveness: Mutex<Liveness>,
     holders: Mutex<Holders>,
     feed: Arc<Feed>,
-    /// What the times in it count from.
+    /// Origin of the dispatcher's monotonic timestamps.
     origin: Instant,
 }
 
@@ -102,9 +103,9 @@ impl Dispatcher {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Watches over the nodes; each has the whole time once to begin a session with this manager.
-    /// `longer` is added once, for a cluster that has been without managers. Never ends: to be
-    /// dropped when this manager does not lead any more.
+    /// Marks nodes down when their heartbeats time out. Each node first gets a full timeout, plus
+    /// `longer` after a cluster recovery, to connect to this leader. Never returns; drop the future
+    /// when leadership is lost.
     pub(crate) async fn watch_nodes(&self, longer: Duration) {
         let store = self.shared.raft.store();
         let ready = store.nodes().filter(|node| node.status.state() == NodeState::Ready);
@@ -155,17 +156,17 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         let identity = calling_node(&request)?;
         let mut inbound = request.into_inner();
         let first = tokio::time::timeout(HELLO, inbound.next()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded("a session begins with Hello"))?;
+        let first = first.map_err(|_| Status::deadline_exceeded("a session must begin with Hello"))?;
         let first = first.transpose()?.and_then(|message| message.message);
         let Some(agent_message::Message::Hello(hello)) = first else {
-            return Err(Status::invalid_argument("a session begins with Hello"));
+            return Err(Status::invalid_argument("a session must begin with Hello"));
         };
         check_protocol(hello.protocol)?;
         if !self.shared.raft.is_leader() {
             return self.point_on();
         }
         if !self.shared.raft.is_awake() {
-            return Err(Status::unavailable("this manager's disk does not answer"));
+            return Err(Status::unavailable("this manager's disk is not responding"));
         }
         let store = self.shared.raft.store();
         if store.cluster().is_none() {
@@ -196,7 +197,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
             let broker = &self.shared.broker;
             let reader = broker.reader(&part.subscription_id, node);
             let Some(reader) = reader else {
-                return Err(Status::cancelled("the reader has gone"));
+                return Err(Status::cancelled("the log reader disconnected"));
             };
             subscription
                 .get_or_insert_with(|| broker.finish_when_dropped(part.subscription_id.clone()));
@@ -204,7 +205,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
             for entry in part.entries {
                 let Some(entry) = own_line(&store, node, entry) else { continue };
                 if reader.send(part.subscription_id.clone(), entry).await.is_none() {
-                    return Err(Status::cancelled("the reader has gone"));
+                    return Err(Status::cancelled("the log reader disconnected"));
                 }
             }
         }
@@ -220,7 +221,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
     ) -> Result<Response<PlaceContainerResponse>, Status> {
         let node = calling_node(&request)?.node;
         if !self.shared.raft.is_leader() {
-            return Err(Status::unavailable("this manager does not lead"));
+            return Err(Status::unavailable("this manager is not the leader"));
         }
         self.shared.calls.admit(node, CHANGE + of_log(request.get_ref().encoded_len())).await?;
         let PlaceContainerRequest { container_id, names, networks, running } = request.into_inner();
@@ -276,7 +277,8 @@ impl dispatcher_server::Dispatcher for Dispatcher {
     }
 }
 
-/// What it costs a node to begin a session: more when it says something new of its host, or has another name: the log keeps all of it then.
+/// Returns the rate limit cost of a Hello. It is higher if the node's name or description changed,
+/// because that is written to the Raft log.
 fn cost_of(hello: &Hello, store: &Store, node: NodeId) -> Duration {
     let named = store.node(node).filter(|node| node.spec.name == hello.node_name);
     match named.map(|node| &node.description) == hello.description.as_ref() {
@@ -307,12 +309,12 @@ fn not_placed(error: PlaceError) -> Status {
 }
 
 impl Dispatcher {
-    /// Sends an agent to the leader.
+    /// Redirects an agent to the leader.
     fn point_on(
         &self,
     ) -> Result<Response<<Self as dispatcher_server::Dispatcher>::SessionStream>, Status> {
         let address = self.shared.peers.leader_address().ok_or_else(|| {
-            Status::unavailable("this manager does not lead, and knows nobody who does")
+            Status::unavailable("this manager is not the leader, and no leader is known")
         })?;
         let message = Some(manager_message::Message::Redirect(Redirect { address }));
         Ok(Response::new(Box::pin(tokio_stream::once(Ok(ManagerMessage { message })))))
@@ -322,13 +324,13 @@ impl Dispatcher {
         self.liveness().is_current(node, turn)
     }
 
-    /// A word of a node; false when its session counts no more.
+    /// Records activity from a node. Returns `false` if its session is no longer current.
     fn heard(&self, node: NodeId, turn: Turn) -> bool {
         let now = self.now();
         self.liveness().heard(node, turn, now)
     }
 
-    /// Notes what the agent says of its host, and that it is there.
+    /// Stores the node's reported description and marks it ready.
     async fn register(&self, id: NodeId, hello: Hello) -> Result<(), Status> {
         let arrival = Arrival {
             name: hello.node_name,
@@ -359,11 +361,11 @@ impl Dispatcher {
             Ok(())
         });
         if let Err(error) = noted.await {
-            tracing::warn!(error = error.message(), "can't note that nodes are down");
+            tracing::warn!(error = error.message(), "cannot mark nodes as down");
         }
     }
 
-    /// They came back in the moment that they were noted as lost.
+    /// Marks nodes ready that reconnected while they were being marked down.
     async fn note_back(&self, nodes: &[NodeId]) {
         let noted = self.change(|store, context, changes| {
             let known = nodes.iter().filter_map(|id| store.node(*id));
@@ -373,7 +375,7 @@ impl Dispatcher {
             Ok(())
         });
         if let Err(error) = noted.await {
-            tracing::warn!(error = error.message(), "can't note that nodes are back");
+            tracing::warn!(error = error.message(), "cannot mark nodes as ready");
         }
     }
 

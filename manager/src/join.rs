@@ -1,4 +1,4 @@
-//! Certificates for hosts that join and for nodes that renew theirs.
+//! Issues certificates to joining hosts and to nodes that renew their certificate.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -29,24 +29,24 @@ use crate::raft::Raft;
 use crate::throttle::Throttle;
 use crate::transaction;
 
-/// Bytes of a request of one who has shown nothing yet.
+/// Maximum size in bytes of a request, which may be unauthenticated.
 pub(crate) const MAX_REQUEST: usize = 8 << 10;
-/// On a request that another manager has passed on.
+/// Metadata key that marks a request as forwarded by another manager.
 const PASSED_ON: &str = "shoal-passed-on";
 /// What a certificate costs whoever asks for it ([`shoal_core::dispatch::rate_limit`]): a hundred at once, then 20 a second.
 const CERTIFICATE: Duration = Duration::from_millis(50);
-/// The same for the root, which a host asks for before it joins.
+/// Rate limit cost of fetching the root certificate before joining.
 const ROOT: Duration = Duration::from_millis(5);
 
-/// Who asks for certificates.
+/// Rate limit key for certificate requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Asker {
     Node(NodeId),
-    /// All hosts at that address, which join.
+    /// Joining hosts, identified by source address.
     Address(IpAddr),
 }
 
-/// The service; clones share it.
+/// The node CA service. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct NodeCa {
     raft: Raft,
@@ -59,8 +59,8 @@ impl NodeCa {
         Self { raft, peers, throttle: Arc::default() }
     }
 
-    /// The node that asks for a new certificate; none for a host that joins, which shows a token. Either waits when it
-    /// asks for many.
+    /// Rate-limits the caller and returns its node ID if it is renewing. Returns `None` for a host
+    /// that joins with a token.
     async fn caller(
         &self,
         shown: Result<NodeIdentity, Status>,
@@ -72,7 +72,7 @@ impl NodeCa {
                 let node = shown?.node;
                 (Some(node), Some(Asker::Node(node)))
             }
-            // It passes on what hosts have asked it for, and has made them wait itself.
+            // A forwarding manager has already rate-limited the original client.
             Ok(shown) if shown.role == NodeRole::Manager => (None, None),
             _ => (None, address.map(Asker::Address)),
         };
@@ -82,7 +82,7 @@ impl NodeCa {
         Ok(caller)
     }
 
-    /// The token that hosts join with; a new one when it is to be rotated. The leader's to answer.
+    /// Returns the join token for `role`, rotating it first if requested. Must run on the leader.
     pub(crate) async fn token(
         &self,
         role: NodeRole,
@@ -102,7 +102,7 @@ impl NodeCa {
         Ok(decided.await?.0)
     }
 
-    /// A node of that name, known to the store from here on.
+    /// Validates the join token and adds the new node to the store.
     async fn admit(&self, request: &IssueCertificateRequest) -> Result<(Node, Store), Status> {
         let IssueCertificateRequest { token, node_name: name, address, .. } = request;
         let token: JoinToken =
@@ -111,12 +111,12 @@ impl NodeCa {
             let state = &store.cluster().ok_or_else(not_founded)?.state;
             role_of(state, &token).ok_or_else(|| {
                 Status::permission_denied(
-                    "the join token is not, or no longer, this cluster's; get the present one with \
+                    "the join token is invalid or has been rotated; get the current token with \
                      \"ctl cluster join-token\" on a manager",
                 )
             })
         };
-        // Whoever has no token is to cause no work.
+        // Check the token locally first, so that unauthenticated clients cause no Raft work.
         role_in(&self.raft.store())?;
         let store = linearizable_read::barrier(&self.raft).await?;
         transaction::commit(&self.raft, store, |store, context, changes| {
@@ -143,7 +143,7 @@ impl NodeCa {
         .await
     }
 
-    /// A host that joins changes the store, which only the leader can.
+    /// Forwards a join request to the leader, because joining writes to the store.
     async fn ask_leader(
         &self,
         request: IssueCertificateRequest,
@@ -174,7 +174,7 @@ fn secret_of(state: &mut ClusterState, role: NodeRole) -> &mut String {
     }
 }
 
-/// As what a host with that token joins; none when the token is not the cluster's.
+/// Returns the role that the token grants, or `None` if the token is invalid.
 fn role_of(state: &ClusterState, token: &JoinToken) -> Option<NodeRole> {
     let is = |secret: &str| !secret.is_empty() && is_same_secret(secret, token.secret());
     match (is(&state.worker_secret), is(&state.manager_secret)) {
@@ -191,27 +191,28 @@ fn not_founded() -> Status {
 fn check_name(store: &Store, name: &str) -> Result<(), Status> {
     if name.is_empty() || name.len() > 128 || name.contains(char::is_control) {
         return Err(Status::invalid_argument(
-            "a node's name has 1 to 128 bytes that can be printed",
+            "invalid node name: expected 1 to 128 bytes of printable characters",
         ));
     }
-    // Shorter ones begin ids by chance.
+    // Shorter names would match ID prefixes by chance.
     if name.len() >= 3 && store.nodes().any(|node| node.id.to_string().starts_with(name)) {
         return Err(Status::already_exists(format!(
-            "who types {name:?} means another node, whose id begins so; start the agent with another --name"
+            "node name {name:?} is a prefix of another node's ID; start the agent with another \
+             --name"
         )));
     }
     match store.nodes().find(|node| node.spec.name == name) {
         Some(other) => Err(Status::already_exists(format!(
-            "a node of the name {name:?} is in the cluster ({}); start the agent with another \
-             --name, or take the old one out with \"ctl node rm {name}\"",
+            "a node named {name:?} is already in the cluster ({}); start the agent with another \
+             --name, or remove the old node with \"ctl node rm {name}\"",
             other.status.state()
         ))),
         None => Ok(()),
     }
 }
 
-/// A certificate is good from an hour ago on: a clock that is further off would not take it, or
-/// take it for too long.
+/// Rejects hosts whose clock is off by more than an hour. They could reject a new certificate or
+/// accept an expired one.
 fn check_clock(request: &IssueCertificateRequest) -> Result<(), Status> {
     let Some(theirs) = request.now.as_ref().map(system_time) else { return Ok(()) };
     let ours = SystemTime::now();
@@ -222,20 +223,20 @@ fn check_clock(request: &IssueCertificateRequest) -> Result<(), Status> {
     }
     Err(Status::failed_precondition(format!(
         "the clocks of this host and the manager are {} s apart, more than the {} s that \
-         certificates allow; set them right, for instance with NTP",
+         certificates allow; synchronize them, for example with NTP",
         off.as_secs(),
         CLOCK_SKEW.as_secs()
     )))
 }
 
-/// Agents and managers of other versions can work together as long as they speak the same protocol.
+/// Checks the agent's protocol version. Different releases interoperate if it matches.
 pub(crate) fn check_protocol(theirs: u32) -> Result<(), Status> {
     if theirs == PROTOCOL {
         return Ok(());
     }
     Err(Status::failed_precondition(format!(
-        "this agent speaks version {theirs} of the protocol between nodes, the manager {PROTOCOL}; \
-         install the same version of Shoal on both"
+        "this agent uses node protocol version {theirs}, but the manager uses version \
+         {PROTOCOL}; install the same version of Shoal on both"
     )))
 }
 
@@ -273,7 +274,8 @@ impl node_ca_server::NodeCa for NodeCa {
                 ((**node).clone(), store)
             }
             None if self.raft.is_leader() => self.admit(&request).await?,
-            // Two managers that take each other for the leader must not go on asking.
+            // Prevent a forwarding loop between two managers that each consider the other the
+            // leader.
             None if passed_on => return Err(no_leader(&self.raft)),
             None => return self.ask_leader(request).await,
         };
@@ -295,30 +297,31 @@ impl node_ca_server::NodeCa for NodeCa {
     }
 }
 
-/// What a node is told that the store does not have. A cluster remembers whom it has taken out for as long as certificates are
-/// good. So one of whom it remembers nothing has joined since what this manager knows, unless the cluster has begun anew
-/// without it: nobody is to give up its tasks for that.
+/// Returns the error for an authenticated node that is not in the store. Removed nodes are
+/// remembered until their certificates expire. An unknown node must therefore have joined after
+/// this manager's state was saved, unless the cluster was recovered without it, and must not be
+/// told to abandon its tasks.
 pub(crate) fn missing(store: &Store, node: NodeId) -> Status {
     let has_begun_anew = store.cluster().is_some_and(|cluster| cluster.state.epoch > 0);
     if has_begun_anew || is_removed(store, node) {
         return removed(node);
     }
     Status::failed_precondition(format!(
-        "node {node} is of this cluster, and the manager here does not know it: its disk was put back to a copy of \
-         before that node joined; wipe the manager and let it join anew"
+        "node {node} belongs to this cluster but is unknown to this manager, whose data was \
+         restored from before the node joined; wipe the manager and rejoin it"
     ))
 }
 
-/// Whether the cluster remembers that it has taken the node out.
+/// Returns whether the node is on the cluster's list of removed nodes.
 pub(crate) fn is_removed(store: &Store, node: NodeId) -> bool {
     let id = node.to_string();
     store.cluster().is_some_and(|cluster| cluster.state.removed.iter().any(|one| one.id == id))
 }
 
-/// What a node is told that the cluster does not have any more.
+/// Returns the error that tells a node that it was removed from the cluster.
 pub(crate) fn removed(node: NodeId) -> Status {
     let mut status = Status::permission_denied(format!(
-        "node {node} was taken out of the cluster; to join again, start the agent with an empty \
+        "node {node} was removed from the cluster; to join again, start the agent with an empty \
          --data-dir, --join and --token"
     ));
     status.metadata_mut().insert("shoal-removed", MetadataValue::from_static("1"));

@@ -1,5 +1,5 @@
-//! A manager's keys on disk: the data key, which its log and its certificate's key are encrypted
-//! with, and, while autolock is on, the unlock key that the data key is sealed with.
+//! A manager's on-disk keys. The data key encrypts the Raft log and the node's private key. With
+//! autolock, the data key is itself encrypted with the unlock key.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -10,50 +10,51 @@ use shoal_proto::v1::ClusterState;
 
 use crate::raft::DataKey;
 
-/// The data key's file in a node's folder.
+/// Name of the data key file in the node's state directory.
 const FILE: &str = "raft.key";
 const PREFIX: &str = "SHOALKEY-1-";
 const SEALED: &str = "sealed ";
-/// What a sealed data key is bound to.
+/// Associated data for the encrypted data key.
 const PLACE: &[u8] = b"data key";
 
-/// What a locked manager is unlocked with: `SHOALKEY-1-` and 64 hexadecimal digits.
+/// The key that unlocks a locked manager, written as `SHOALKEY-1-` and 64 hex digits.
 #[derive(Clone)]
 pub struct UnlockKey(DataKey);
 
-/// Why a key can't be used.
+/// Error returned when a key cannot be parsed, loaded or stored.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// A text of another form.
+    /// The unlock key is malformed.
     #[error(
-        "that is no unlock key: one begins with {PREFIX}; \"ctl cluster unlock-key\" shows it on a manager that runs"
+        "invalid unlock key: expected a key starting with {PREFIX}; get it with \"ctl cluster \
+         unlock-key\" on a running manager"
     )]
     Form,
-    /// A key is needed.
+    /// The data key is encrypted and no unlock key was given.
     #[error("the manager is locked: unlock it with \"ctl cluster unlock\"")]
     Locked,
-    /// It is another one's.
-    #[error("the unlock key is not the one that this manager was locked with")]
+    /// The unlock key does not decrypt the data key.
+    #[error("wrong unlock key for this manager")]
     Wrong,
-    /// A file that holds no key.
-    #[error("{}: it holds no key; restore the folder from a backup", path.display())]
+    /// The key file is corrupt.
+    #[error("{}: the file contains no valid key; restore the directory from a backup", path.display())]
     Damaged {
-        /// Which.
+        /// The file path.
         path: PathBuf,
     },
-    /// A file that can't be used.
+    /// The key file cannot be read or written.
     #[error(transparent)]
     File(#[from] FileError),
 }
 
 impl UnlockKey {
-    /// A new one.
+    /// Generates a random unlock key.
     #[must_use]
     pub fn generate() -> Self {
         Self(DataKey::generate())
     }
 
-    /// The cluster's; none while autolock is off.
+    /// Returns the cluster's unlock key, or `None` if autolock is disabled.
     #[must_use]
     pub fn of(state: &ClusterState) -> Option<Self> {
         let bytes = state.unlock_key.as_slice().try_into().ok()?;
@@ -69,18 +70,18 @@ impl UnlockKey {
     }
 }
 
-/// Encrypts a text into one line.
+/// Encrypts `text` into a single hex-encoded line.
 pub(crate) fn seal_line(key: &DataKey, place: &[u8], text: &str) -> String {
     format!("{SEALED}{}", hex(&key.seal(place, text.as_bytes())))
 }
 
-/// Decrypts what [`seal_line`] has made; none when the key is another.
+/// Decrypts the output of [`seal_line`]. Returns `None` if decryption fails.
 pub(crate) fn open_line(key: &DataKey, place: &[u8], line: &str) -> Option<String> {
     let sealed = line.trim().strip_prefix(SEALED).and_then(unhex)?;
     String::from_utf8(key.open(place, &sealed).ok()?).ok()
 }
 
-/// Whether a text begins with a line that [`seal_line`] has made.
+/// Returns whether `text` starts with a line produced by [`seal_line`].
 pub(crate) fn is_sealed(text: &str) -> bool {
     text.trim_start().starts_with(SEALED)
 }
@@ -113,22 +114,23 @@ impl FromStr for UnlockKey {
     }
 }
 
-/// Whether the folder has a data key: it is a manager's.
+/// Returns whether `dir` contains a data key, meaning that it belongs to a manager.
 #[must_use]
 pub fn exist(dir: &Path) -> bool {
     dir.join(FILE).exists()
 }
 
-/// Whether the folder's data key is sealed.
+/// Returns whether the data key in `dir` is encrypted.
 #[must_use]
 pub fn are_sealed(dir: &Path) -> bool {
     std::fs::read_to_string(dir.join(FILE)).is_ok_and(|text| is_sealed(&text))
 }
 
-/// Takes the data key away: nothing that it has encrypted can be read any more.
+/// Deletes the data key, which makes all data encrypted with it unreadable.
 ///
 /// # Errors
-/// The file can't be removed.
+///
+/// Returns an error if the file cannot be removed.
 pub fn remove(dir: &Path) -> std::io::Result<()> {
     match std::fs::remove_file(dir.join(FILE)) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
@@ -136,10 +138,12 @@ pub fn remove(dir: &Path) -> std::io::Result<()> {
     }
 }
 
-/// The data key of the folder; a new one when there is none.
+/// Loads the data key from `dir`, or generates and stores a new key.
 ///
 /// # Errors
-/// It is sealed and `unlock` does not open it; the file can't be used.
+///
+/// Returns an error if the key is encrypted and `unlock` is missing or wrong, or if the file is
+/// corrupt or inaccessible.
 pub fn load_or_create(dir: &Path, unlock: Option<&UnlockKey>) -> Result<DataKey, KeyError> {
     let path = dir.join(FILE);
     let Some(text) = atomic::read(&path)? else {
@@ -156,10 +160,11 @@ pub fn load_or_create(dir: &Path, unlock: Option<&UnlockKey>) -> Result<DataKey,
     bytes.map(DataKey::from_bytes).ok_or(KeyError::Damaged { path })
 }
 
-/// Writes the data key, sealed when there is an unlock key.
+/// Writes the data key, encrypted with `unlock` if given.
 ///
 /// # Errors
-/// The file can't be written.
+///
+/// Returns an error if the file cannot be written.
 pub fn store(dir: &Path, key: &DataKey, unlock: Option<&UnlockKey>) -> Result<(), KeyError> {
     let digits = hex(key.bytes());
     let text = match unlock {
@@ -187,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unlock_key_is_read_as_it_is_shown_and_nothing_else_is() {
+    fn unlock_key_round_trips_and_rejects_malformed_input() {
         let key = UnlockKey::generate();
         assert_eq!(key.to_string().parse::<UnlockKey>().unwrap(), key);
         for wrong in ["", "SWMKEY-1-abc", "SHOALKEY-1-", "SHOALKEY-1-0g"] {

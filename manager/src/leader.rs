@@ -1,5 +1,5 @@
-//! Runs the control loops while this manager leads: wiring only, the decisions are in
-//! `shoal_core::control`.
+//! Runs the control loops while this manager is the leader. This module only does I/O; the logic is
+//! in `shoal_core::control`.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -15,20 +15,21 @@ use crate::dispatcher::Dispatcher;
 use crate::raft::{Commit, ProposeError, Raft};
 use crate::{ca_rotation, membership, random};
 
-/// What waits for a time is looked at as often at least: the clock may be set meanwhile.
+/// Maximum sleep while a timer is pending, because the wall clock may be adjusted.
 const LOOK: Duration = Duration::from_secs(60);
-/// After a change that the disk did not take.
+/// Retry delay after a storage error.
 const RETRY: Duration = Duration::from_secs(1);
-/// Before a pass that was too large is made again, smaller.
+/// Delay before retrying an oversized pass with a smaller batch.
 const SOON: Duration = Duration::from_millis(10);
-/// What a manager that goes on alone gives the nodes more: they look for it where others were.
+/// Extra heartbeat grace period after a forced recovery, because nodes first try the old managers'
+/// addresses.
 const FIRST_GRACE: Duration = Duration::from_secs(10);
-/// Before a leader begins anew.
+/// Delay before restarting the leader tasks.
 const AGAIN: Duration = Duration::from_millis(200);
-/// How long a leader that stops waits for another.
+/// How long a stopping leader waits for the leadership transfer.
 const HAND_OVER: Duration = Duration::from_secs(1);
 
-/// Never ends while raft runs: leads each time that this manager is elected.
+/// Runs the leader tasks each time this manager is elected. Returns when Raft stops.
 pub(crate) async fn run(
     raft: Raft,
     dispatcher: Dispatcher,
@@ -43,14 +44,14 @@ pub(crate) async fn run(
                 continue;
             }
         }
-        // A part has ended because something was refused to a leader that still leads, or because it
-        // leads no more and that is not shown yet.
+        // A task exited, either because a proposal was rejected or because leadership was lost and
+        // that is not visible yet.
         tokio::time::sleep(AGAIN).await;
     }
 }
 
-/// Everything that a leader does. A part that ends has found that this manager leads no more; the
-/// others would find the same.
+/// Runs all leader tasks. If one exits, leadership has probably been lost, so the others are
+/// canceled.
 async fn lead(
     raft: &Raft,
     dispatcher: &Dispatcher,
@@ -67,7 +68,7 @@ async fn lead(
                 *founding = None;
             }
             Err(error) => {
-                tracing::error!(%error, "the cluster can't be founded yet");
+                tracing::error!(%error, "cannot bootstrap the cluster; retrying");
                 return tokio::time::sleep(RETRY).await;
             }
         }
@@ -80,7 +81,8 @@ async fn lead(
     }
 }
 
-/// Lets another manager lead, if one can; returns when it does, or after a short while.
+/// Transfers leadership to an up-to-date manager, if there is one, and waits briefly for the
+/// transfer.
 pub(crate) async fn hand_over(raft: &Raft) {
     if !raft.is_leader() {
         return;
@@ -92,7 +94,7 @@ pub(crate) async fn hand_over(raft: &Raft) {
     let fit = |id: &&u64| **id != own && caught_up.contains(id) && wanted.contains(id);
     let Some(heir) = voters.iter().find(fit) else { return };
     raft.transfer_leadership(*heir);
-    // Without it the others hold an election when this manager has gone.
+    // If the transfer times out, the other managers hold an election instead.
     let _ = tokio::time::timeout(HAND_OVER, raft.deposed()).await;
 }
 
@@ -114,14 +116,14 @@ async fn control(raft: &Raft) {
                     break;
                 }
                 Err(ProposeError::Conflict(conflict)) => {
-                    tracing::debug!(%conflict, "decided on an old state, again");
+                    tracing::debug!(%conflict, "control pass conflicted with a newer commit; retrying");
                     let left = control.give_way(&store, changes, &conflict);
                     changes = left.unwrap_or_else(|| {
                         (store, commits) = raft.commits();
                         control.resync(&store);
                         Vec::new()
                     });
-                    // What has come between is heard of first.
+                    // Observe the conflicting commits before the next pass.
                     wake_at = Some(now);
                     continue;
                 }
@@ -133,7 +135,7 @@ async fn control(raft: &Raft) {
                 Err(ProposeError::TooLarge { .. }) => {
                     control.decide_less();
                     control.resync(&store);
-                    // What others commit meanwhile is heard of: it may be what helps.
+                    // Observe other commits in the meantime, since they may shrink the pass.
                     wake_at = Some(now + SOON);
                 }
                 Err(error @ (ProposeError::Storage(_) | ProposeError::Members(_))) => {
@@ -150,7 +152,7 @@ async fn control(raft: &Raft) {
             commit = commits.recv() => Some(commit),
             () = tokio::time::sleep(sleep.unwrap_or(Duration::MAX)), if sleep.is_some() => None,
         };
-        // The loops see no commit before they have been told of it.
+        // Advance `store` only together with the events that the loops observe.
         let mut next = match next {
             None => commits.try_recv(),
             Some(Ok(commit)) => Ok(commit),
@@ -173,7 +175,7 @@ async fn control(raft: &Raft) {
 }
 
 fn take_in(control: &mut Control, store: &mut Store, commit: Commit) {
-    // What was begun with may have it already.
+    // The initial snapshot may already include this commit.
     if commit.index <= store.version() && !commit.whole {
         return;
     }

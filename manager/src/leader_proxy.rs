@@ -1,6 +1,6 @@
-//! The control API as every manager offers it: reads are answered here, changes go to whoever
-//! leads. A request waits while nobody does, and is sent again only when it is known that nothing
-//! was done.
+//! The control API entry point on every manager. Reads are served locally and writes are forwarded
+//! to the leader. A write waits while there is no leader, and is only retried if it certainly had
+//! no effect.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -22,12 +22,12 @@ use crate::linearizable_read::{NOT_LEADER, PATIENCE, no_leader};
 use crate::peers::Peers;
 use crate::raft::{Leadership, Raft};
 
-/// Bytes of a request at the most: a stack comes with all of its secrets and configs, and is one entry
-/// of the log.
+/// Maximum request size in bytes. A stack is sent with all of its secrets and configs and becomes
+/// one Raft entry.
 pub(crate) const MAX_REQUEST: usize = 17 << 20;
 const RETRY: Duration = Duration::from_millis(50);
 
-/// The service; clones share it.
+/// The control API service with leader forwarding. Clones share their state.
 #[derive(Clone)]
 pub struct ControlGate {
     api: SignedApi,
@@ -58,10 +58,10 @@ impl ControlGate {
     async fn by_leader(&self, request: Request<Body>) -> Result<Response<Body>, Status> {
         let (mut head, body) = request.into_parts();
         Principal::forward(&mut head);
-        // Requests of this API are one message each: they can be sent again.
+        // Every request is a single message, so it can be buffered and replayed.
         let body = Limited::new(body, MAX_REQUEST).collect().await;
         let body =
-            body.map_err(|error| Status::invalid_argument(format!("the request: {error}")))?;
+            body.map_err(|error| Status::invalid_argument(format!("cannot read the request: {error}")))?;
         let body = body.to_bytes();
         let again = |uri: http::Uri| {
             let mut request = Request::new(Body::new(Full::new(body.clone())));
@@ -92,7 +92,7 @@ impl ControlGate {
         }
     }
 
-    /// None when nothing was sent.
+    /// Forwards the request to the leader. Returns `None` if it was not sent and can be retried.
     async fn forward(
         &self,
         leader: u64,
@@ -102,7 +102,8 @@ impl ControlGate {
         let Some(address) = self.peers.address(leader) else { return Ok(None) };
         let path = uri.path_and_query().map_or("/", |path| path.as_str());
         let uri = path.parse().map_err(|_| Status::invalid_argument("the request has no path"))?;
-        // An election may be over long before a leader that is lost is found not to answer.
+        // Abort on a leader change, which may happen long before the connection to a dead leader
+        // times out.
         let another = self.raft.leadership_until(|now| match now {
             Leadership::Follower { leader: now } => now != Some(leader),
             Leadership::Leader { .. } => true,
@@ -136,8 +137,8 @@ impl ControlGate {
         };
         self.peers.forget(&address);
         Err(Status::unavailable(format!(
-            "the leader at {address} was lost while it worked on this{why}; look whether it was \
-             done, and try again if not"
+            "lost contact with the leader at {address} during the request{why}; check whether \
+             the change was applied, and try again if not"
         )))
     }
 }

@@ -1,6 +1,6 @@
-//! The control plane as a library that the agent starts on manager nodes: raft under the store,
-//! the control loops on the leader, the agents' sessions, the cluster's certificates and the
-//! control API. It never sees containers, images or interfaces.
+//! The control plane, as a library that the agent runs on manager nodes: the Raft-replicated store,
+//! the leader's control loops, agent sessions, the cluster CA and the control API. It never handles
+//! containers, images or network interfaces directly.
 
 mod api;
 pub mod backup;

@@ -1,4 +1,4 @@
-//! Reads that are never stale, and what to say when there can be none.
+//! Linearizable reads, and the errors returned when there is no leader.
 
 use std::time::Duration;
 
@@ -10,15 +10,17 @@ use tonic::Status;
 
 use crate::raft::{ProposeError, Raft};
 
-/// How long a request waits for somebody to lead: an election takes one to two seconds, and may have
-/// to be held again.
+/// How long a request waits for a leader. An election takes one to two seconds and may need several
+/// rounds.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(8);
-/// The question to the leader, or its answer, may be lost on the way.
+/// Retry interval for the read barrier, because the request to the leader or its response may be
+/// lost.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
-/// On a refusal that says that nothing was done, because this manager does not lead.
+/// Metadata key on an error meaning that the request had no effect because this manager is not the
+/// leader.
 pub(crate) const NOT_LEADER: &str = "shoal-not-leader";
 
-/// The store with everything that was committed anywhere before the call.
+/// Returns a store snapshot that includes every change committed before this call.
 pub(crate) async fn barrier(raft: &Raft) -> Result<Store, Status> {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -42,15 +44,15 @@ pub(crate) fn no_leader(raft: &Raft) -> Status {
     };
     if store.nodes().any(|node| leaves(node)) {
         return Status::unavailable(
-            "this node is becoming a worker, and the managers tell it nothing any more; ask on one of \
-             them",
+            "this node is being demoted to a worker and no longer receives cluster state; run \
+             the command on a manager",
         );
     }
-    // It knows little or nothing of the others, and has no say: it could not go on alone.
+    // A learner has incomplete state and cannot vote, so do not suggest `--force-new-cluster`.
     if !raft.members().voters.contains(&own) {
         return Status::unavailable(
-            "this manager is joining, and the one that leads has not told it everything yet; try again in \
-             a moment, or ask on another manager",
+            "this manager is still joining and has not caught up with the leader; try again in a \
+             moment, or use another manager",
         );
     }
     let describe = |&id: &u64| {
@@ -87,14 +89,14 @@ fn no_leader_message(voters: &[(String, bool)]) -> String {
     )
 }
 
-/// What a change that was not made, or is not known to have been, is answered with.
+/// Maps a proposal that failed, or whose outcome is unknown, to a gRPC status.
 impl From<ProposeError> for Status {
     fn from(error: ProposeError) -> Self {
         let message = error.to_string();
         match error {
             ProposeError::Conflict(Conflict::Taken { .. }) => Self::already_exists(message),
             ProposeError::Conflict(Conflict::Stale { .. }) => {
-                Self::aborted("others change the same objects all the time; try again")
+                Self::aborted("too many concurrent updates to the same objects; try again")
             }
             ProposeError::Conflict(Conflict::Missing { .. } | Conflict::InUse { .. }) => {
                 Self::failed_precondition(message)
@@ -108,7 +110,7 @@ impl From<ProposeError> for Status {
     }
 }
 
-/// Nothing was done, because this manager does not lead.
+/// Builds the error for a request that had no effect because this manager is not the leader.
 pub(crate) fn not_leader(message: String) -> Status {
     let mut status = Status::unavailable(message);
     status.metadata_mut().insert(NOT_LEADER, tonic::metadata::MetadataValue::from_static("1"));
@@ -121,7 +123,7 @@ mod tests {
     use crate::raft::{Begin, DataKey, RaftConfig, start};
 
     #[tokio::test]
-    async fn a_manager_that_joins_says_so_and_advises_nobody_to_go_on_alone() {
+    async fn joining_manager_does_not_suggest_force_new_cluster() {
         let folder = tempfile::tempdir().unwrap();
         let config = RaftConfig::new(folder.path().to_owned(), DataKey::generate());
         let config = RaftConfig { raft_id: 2, begin: Begin::Join, ..config };

@@ -1,5 +1,5 @@
-//! Brings the logs of tasks from the nodes that have them to whoever reads: a subscription goes
-//! down the nodes' sessions, lines come back on streams of their own.
+//! Relays task logs from nodes to clients. Requests go out over the nodes' sessions, and log lines
+//! come back on separate streams.
 
 mod cursor;
 
@@ -15,13 +15,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
 pub(crate) use cursor::{Place, Progress};
 
-/// Entries on their way to one reader; a node's stream waits when there are more.
+/// Maximum number of entries queued for one client. Node streams block when the queue is full.
 const BACKLOG: usize = 256;
-/// And their bytes, of each node: as many as the longest message has.
+/// Maximum bytes queued per node request. Equal to the maximum message size.
 const BACKLOG_BYTES: u32 = 4 << 20;
 
-/// A line as the cluster knows where it comes from, whatever the node says; none when it is no task of that node's. Of one
-/// that the cluster has forgotten a node may tell when it has others of that service, or had them lately.
+/// Overwrites an entry's origin fields with the cluster's own data, so that nodes cannot spoof
+/// them. Returns `None` if the task belongs to another node. Entries of deleted tasks are accepted
+/// if the node has other tasks of that service, including terminated ones.
 pub(crate) fn own_line(store: &Store, node: NodeId, mut entry: LogEntry) -> Option<LogEntry> {
     entry.node_id = node.to_string();
     match entry.task_id.parse().ok().and_then(|task| store.task(task)) {
@@ -38,10 +39,10 @@ pub(crate) fn own_line(store: &Store, node: NodeId, mut entry: LogEntry) -> Opti
     }
 }
 
-/// Sessions that a subscription can be sent to, and subscriptions that lines can come for.
+/// Routes log requests to node sessions and log lines to their subscribers.
 pub(crate) struct LogBroker {
     state: Mutex<State>,
-    /// Changes with each session that begins.
+    /// Signals each new session.
     arrivals: watch::Sender<()>,
 }
 
@@ -58,10 +59,10 @@ struct State {
     number: u64,
 }
 
-/// A line, with the question that it answers and the room that it takes.
+/// A log entry with its request ID and its permit from the byte budget.
 type Line = (String, LogEntry, OwnedSemaphorePermit);
 
-/// Where a node's lines for a question go.
+/// The sink for the lines that a node sends for one request.
 #[derive(Clone)]
 pub(crate) struct Inlet {
     lines: mpsc::Sender<Line>,
@@ -69,7 +70,7 @@ pub(crate) struct Inlet {
 }
 
 impl Inlet {
-    /// Waits for room. None when the reader has gone.
+    /// Sends an entry, waiting for capacity. Returns `None` if the client has disconnected.
     pub(crate) async fn send(&self, question: String, entry: LogEntry) -> Option<()> {
         let bytes = u32::try_from(entry.encoded_len()).unwrap_or(u32::MAX).min(BACKLOG_BYTES);
         let room = Arc::clone(&self.room).acquire_many_owned(bytes).await.ok()?;
@@ -77,34 +78,34 @@ impl Inlet {
     }
 }
 
-/// What comes to a reader.
+/// An event delivered to a log subscriber.
 pub(crate) enum Answer {
-    /// A line, with the question that it answers.
+    /// A log entry and the ID of its request.
     Line(String, LogEntry),
-    /// Nothing more comes for that question, though there is more: its node was lost.
+    /// The request ended prematurely because its node disconnected.
     Lost(String, NodeId),
 }
 
 struct Reader {
-    /// Whose lines it waits for.
+    /// The node that the request was sent to.
     node: NodeId,
-    /// In which that node was asked.
+    /// The session that carried the request.
     session: mpsc::Sender<ManagerMessage>,
-    /// There is more as long as the node is there.
+    /// Whether the request follows the log, so that it never completes normally.
     follows: bool,
     lines: Inlet,
-    /// Has room for one word on each question, however many lines wait.
+    /// Unbounded so that loss notices, at most one per request, are not blocked by queued lines.
     lost: mpsc::UnboundedSender<(String, NodeId)>,
 }
 
 impl Reader {
     fn lose(&self, question: &str) {
-        // Who has gone needs to know nothing.
+        // Ignore the error if the subscriber is gone.
         let _ = self.lost.send((question.to_owned(), self.node));
     }
 }
 
-/// Ends a subscription, however its stream ends.
+/// Guard that ends a log request when its stream ends for any reason.
 pub(crate) struct Finish<'a> {
     broker: &'a LogBroker,
     id: String,
@@ -112,7 +113,7 @@ pub(crate) struct Finish<'a> {
 }
 
 impl Finish<'_> {
-    /// The node has sent all that it has.
+    /// Marks the request as fully answered.
     pub(crate) fn complete(mut self) {
         self.is_whole = true;
     }
@@ -127,16 +128,16 @@ impl Drop for Finish<'_> {
     }
 }
 
-/// For the lines, and for the questions that a node has not answered to the end.
+/// Senders for log lines and for notices of interrupted requests.
 type Senders = (mpsc::Sender<Line>, mpsc::UnboundedSender<(String, NodeId)>);
 
-/// A reader's end. Dropping it tells the nodes to stop.
+/// A client's log subscription. Dropping it cancels its requests on the nodes.
 pub(crate) struct Subscription<'a> {
     broker: &'a LogBroker,
     lines: mpsc::Receiver<Line>,
     lost: mpsc::UnboundedReceiver<(String, NodeId)>,
     senders: Option<Senders>,
-    /// Ids sent out, with the node of each.
+    /// Outstanding request IDs and their nodes.
     open: BTreeMap<String, NodeId>,
 }
 
@@ -150,12 +151,13 @@ impl LogBroker {
         self.arrivals.send_replace(());
     }
 
-    /// Changes each time that a node is there again, or for the first time.
+    /// Returns a receiver that is notified whenever a node connects.
     pub(crate) fn arrivals(&self) -> watch::Receiver<()> {
         self.arrivals.subscribe()
     }
 
-    /// What was asked in the session is lost; the node may be back already, in another.
+    /// Removes a session and marks its requests as lost. A newer session of the same node is
+    /// unaffected.
     pub(crate) fn remove_session(&self, node: NodeId, sender: &mpsc::Sender<ManagerMessage>) {
         let mut state = self.state();
         if state.sessions.get(&node).is_some_and(|current| current.same_channel(sender)) {
@@ -170,15 +172,15 @@ impl LogBroker {
         });
     }
 
-    /// Where lines of a node for a subscription go; none when its reader has gone, or waits for
-    /// another node's.
+    /// Returns the sink for request `id`, or `None` if the client has disconnected or the request
+    /// was sent to another node.
     pub(crate) fn reader(&self, id: &str, node: NodeId) -> Option<Inlet> {
         let state = self.state();
         let reader = state.readers.get(id).filter(|reader| reader.node == node)?;
         Some(reader.lines.clone())
     }
 
-    /// No more lines of the subscription come when the answer is dropped.
+    /// Returns a guard that ends request `id` when dropped.
     pub(crate) fn finish_when_dropped(&self, id: String) -> Finish<'_> {
         Finish { broker: self, id, is_whole: false }
     }
@@ -192,8 +194,8 @@ impl LogBroker {
 }
 
 impl Subscription<'_> {
-    /// Asks a node for the logs of some of its tasks. Returns the question's id; none when the node has no
-    /// session, or does not read what it is told in it.
+    /// Requests the logs of `tasks` from a node and returns the request ID. Returns `None` if the
+    /// node has no session or its queue is full.
     pub(crate) fn ask(
         &mut self,
         node: NodeId,
@@ -219,12 +221,12 @@ impl Subscription<'_> {
         Some(id)
     }
 
-    /// No further node will be asked: the answers end when the last one has sent all.
+    /// Declares that no more requests will be sent, so that the stream ends once all have finished.
     pub(crate) fn close(&mut self) {
         self.senders = None;
     }
 
-    /// The next answer; none after the last.
+    /// Returns the next event, or `None` at the end of the stream.
     pub(crate) async fn next(&mut self) -> Option<Answer> {
         tokio::select! {
             Some((question, entry, _)) = self.lines.recv() => Some(Answer::Line(question, entry)),
@@ -247,8 +249,8 @@ impl Drop for Subscription<'_> {
             let close = LogSubscription { id: id.clone(), close: true, ..Default::default() };
             let message = Some(Message::LogSubscription(close));
             if let Some(session) = state.sessions.get(node) {
-                // A session that has ended has ended its subscriptions too; a node that does not hear it
-                // now does with its next line.
+                // Best effort: a closed session has already dropped its subscriptions, and a busy
+                // node finds out when it sends its next line.
                 let _ = session.try_send(ManagerMessage { message });
             }
         }
@@ -264,18 +266,18 @@ mod tests {
     fn ask(subscription: &mut Subscription<'_>, follow: bool) -> String {
         let options = LogOptions { follow, ..LogOptions::default() };
         let tasks = BTreeSet::from(["task".to_owned()]);
-        subscription.ask(NODE, &tasks, options).expect("the node is there")
+        subscription.ask(NODE, &tasks, options).expect("the node is connected")
     }
 
     async fn lost(subscription: &mut Subscription<'_>) -> String {
         match subscription.next().await {
             Some(Answer::Lost(question, node)) if node == NODE => question,
-            _ => panic!("nothing was lost"),
+            _ => panic!("expected a lost request"),
         }
     }
 
     #[tokio::test]
-    async fn long_lines_wait_for_a_slow_reader_at_their_node() {
+    async fn byte_budget_applies_backpressure() {
         use futures_util::FutureExt as _;
         let broker = LogBroker::default();
         let (session, _inbox) = mpsc::channel(8);
@@ -293,7 +295,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reader_hears_of_each_question_that_is_cut_off() {
+    async fn subscriber_is_notified_of_interrupted_requests() {
         let broker = LogBroker::default();
         let arrivals = broker.arrivals();
         let (first, _first_inbox) = mpsc::channel(8);
@@ -304,7 +306,7 @@ mod tests {
         let talking = ask(&mut subscription, true);
         drop(broker.finish_when_dropped(talking.clone()));
         assert_eq!(lost(&mut subscription).await, talking);
-        // The node is back before its old session is over.
+        // The node reconnects before its old session is removed.
         let (second, _second_inbox) = mpsc::channel(8);
         broker.add_session(NODE, second);
         let next = ask(&mut subscription, true);
@@ -314,7 +316,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn answers_end_when_each_node_has_sent_all_or_was_lost() {
+    async fn stream_ends_when_all_requests_finish() {
         let broker = LogBroker::default();
         let (session, _inbox) = mpsc::channel(8);
         broker.add_session(NODE, session.clone());

@@ -1,4 +1,4 @@
-//! A manager: raft, and what runs over it.
+//! A manager: the Raft member and the services built on it.
 
 use std::num::NonZeroU64;
 use std::path::PathBuf;
@@ -32,27 +32,27 @@ use crate::peers::Peers;
 use crate::raft::{self, Begin, DataKey, Raft, RaftConfig, RaftError};
 use crate::transport::{self, RaftService, Sender};
 
-/// What a manager is started with.
+/// Configuration for a [`Manager`].
 pub struct ManagerConfig {
-    /// Its folder.
+    /// The manager's data directory.
     pub data_dir: PathBuf,
-    /// The node it runs on.
+    /// ID of the local node.
     pub node: NodeId,
-    /// What that node tells people of itself.
+    /// Information about the local node for `GetInfo`.
     pub info: NodeInfo,
-    /// Where other managers find it.
+    /// Address advertised to other managers.
     pub address: String,
-    /// Its number in the raft group.
+    /// The Raft member ID.
     pub raft_id: NonZeroU64,
-    /// What its folder begins as.
+    /// How to initialize the Raft state.
     pub begin: Begin,
-    /// What it writes before anything else when it leads.
+    /// Bootstrap state to commit on first becoming leader.
     pub founding: Option<Founding>,
-    /// What it shows to the others.
+    /// TLS credentials for connections to other managers.
     pub credentials: Credentials,
-    /// What its log is encrypted with.
+    /// Key that encrypts the Raft log.
     pub key: DataKey,
-    /// How long it waits for a leader before one is elected; a second when nothing is said.
+    /// Raft election timeout. Defaults to one second.
     pub election_timeout: Option<Duration>,
 }
 
@@ -63,15 +63,16 @@ pub struct Manager {
     dispatcher: Dispatcher,
     node_ca: NodeCa,
     peers: Peers,
-    /// What it was started to write first is written.
+    /// Whether the bootstrap state has been committed.
     founded: watch::Receiver<bool>,
     leader: JoinHandle<()>,
 }
 
 impl Manager {
-    /// Starts raft on the folder. Somebody may lead or not: whoever asks waits.
+    /// Starts the manager without waiting for a leader. Requests wait until one is elected.
     ///
     /// # Errors
+    ///
     /// See [`RaftError`].
     pub async fn start(config: ManagerConfig) -> Result<Self, RaftError> {
         let peers = Peers::new(config.credentials);
@@ -99,7 +100,7 @@ impl Manager {
         Ok(Self { raft, api, dispatcher, node_ca, peers, founded, leader })
     }
 
-    /// The API of the cluster, to be served to people.
+    /// Returns the control API service for user clients.
     #[must_use]
     pub fn control_service(&self) -> ControlGate {
         ControlGate::new(SignedApi(self.api.clone()), self.raft.clone(), self.peers.clone())
@@ -110,12 +111,13 @@ impl Manager {
     #[must_use]
     pub fn node_routes(&self) -> PeerAuth<Routes> {
         let raft = self.raft.clone();
-        // Other managers pass people's requests on, to the leader alone, which knows all nodes.
+        // Other managers forward user requests here. Only the leader accepts them, since it knows
+        // all nodes.
         let control =
             InterceptedService::new(SignedApi(self.api.clone()), move |request| {
                 match raft.is_leader() {
                     true => Ok(request),
-                    false => Err(not_leader("this manager does not lead".to_owned())),
+                    false => Err(not_leader("this manager is not the leader".to_owned())),
                 }
             });
         let raft = RaftService::new(self.raft.clone(), self.peers.clone());
@@ -133,56 +135,56 @@ impl Manager {
         PeerAuth::new(routes, &self.peers.cluster_id(), self.raft.clone())
     }
 
-    /// The store as far as it is known here.
+    /// Returns the local, possibly stale, store.
     #[must_use]
     pub fn store(&self) -> Store {
         self.raft.store()
     }
 
-    /// Waits until `done` says so of it; false when raft has stopped.
+    /// Waits until the store satisfies `done`. Returns `false` if Raft has stopped.
     pub async fn store_until(&self, done: impl Fn(&Store) -> bool) -> bool {
         self.raft.store_until(done).await
     }
 
-    /// Whether the log can't be written, because the disk is full or broken.
+    /// Returns whether the Raft log cannot be written because the disk is full or failing.
     #[must_use]
     pub fn has_stuck_log(&self) -> bool {
         self.raft.status().is_stuck
     }
 
-    /// Whether this manager leads, and the cluster is there.
+    /// Returns whether this manager is the leader of a bootstrapped cluster.
     #[must_use]
     pub fn leads(&self) -> bool {
         self.raft.is_leader() && self.raft.store().cluster().is_some()
     }
 
-    /// Returns when what this manager was started to write first is committed, and the store has the
-    /// cluster in it. False when raft has stopped before.
+    /// Waits until the bootstrap state is committed and the cluster object exists. Returns `false`
+    /// if Raft stops first.
     pub async fn is_founded(&self) -> bool {
         let mut founded = self.founded.clone();
         founded.wait_for(|founded| *founded).await.is_ok()
             && self.raft.store_until(|store| store.cluster().is_some()).await
     }
 
-    /// Returns when raft has stopped.
+    /// Waits until Raft has stopped.
     pub async fn stopped(&self) {
         self.raft.stopped().await;
     }
 
-    /// Returns when a manager that this one takes for one of its group says that this one is a manager
-    /// no more: where it is. Whether that is so only a certificate can tell that it issues.
+    /// Waits until a peer manager claims that this node is no longer a manager, and returns that
+    /// peer's address. Confirm the claim by requesting a certificate from the peer.
     pub async fn dismissed(&self) -> String {
         self.peers.dismissed().await
     }
 
-    /// Greater each time that the cluster has gone on without its managers, as far as is known here.
+    /// Returns the locally known cluster epoch, which increases with each forced recovery.
     #[must_use]
     pub fn epoch(&self) -> u64 {
         self.raft.store().cluster().map_or(0, |cluster| cluster.state.epoch)
     }
 
-    /// A certificate for a manager's own node, from the root in its store: for one whose own has run
-    /// out, so that no manager would talk to it.
+    /// Issues a certificate for the local node from the root CA in the store. Used when its
+    /// certificate has expired and other managers would reject it.
     #[must_use]
     pub fn issue(&self, node: NodeId) -> Option<NodeCertificate> {
         let store = self.raft.store();
@@ -192,15 +194,15 @@ impl Manager {
         ca.issue(node, role, validity, SystemTime::now()).ok()
     }
 
-    /// A certificate and its key, as PEM, for a server of this node's that people's programs reach by those names;
-    /// none before the cluster is there. See [`ClusterCa::vouch`].
+    /// Issues a TLS server certificate and key, as PEM, for `names`. Returns `None` before the
+    /// cluster is bootstrapped. See [`ClusterCa::vouch`].
     #[must_use]
     pub fn vouch(&self, names: Vec<String>, validity: Duration) -> Option<(String, String)> {
         let ca = ClusterCa::of(&self.raft.store().cluster()?.state).ok()?;
         ca.vouch(names, validity, SystemTime::now()).ok()
     }
 
-    /// Returns when the unlock key that the cluster wants is another than that; false when raft has
+    /// Waits until the cluster's unlock key differs from `known`. Returns `false` if Raft has
     /// stopped.
     pub async fn unlock_key_differs(&self, known: Option<&UnlockKey>) -> bool {
         self.raft
@@ -211,8 +213,8 @@ impl Manager {
             .await
     }
 
-    /// Stops. When it leads and others can, one of them does first, so that nobody has to wait for
-    /// an election.
+    /// Stops the manager. A leader first transfers leadership if possible, to avoid an election
+    /// timeout.
     pub async fn shutdown(&self) {
         leader::hand_over(&self.raft).await;
         self.leader.abort();

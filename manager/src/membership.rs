@@ -1,4 +1,4 @@
-//! Keeps the raft group as operators want the managers, while this manager leads.
+//! Leader task that reconciles Raft membership with the nodes' desired roles.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,13 +11,13 @@ use tokio::sync::broadcast::error::RecvError;
 use crate::raft::{MemberChange, ProposeError, Raft};
 use crate::transaction;
 
-/// While a newcomer catches up, or after a step that failed.
+/// Retry delay while a learner catches up or after a failed step.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Changes that are there may have been missed.
+/// Interval of the periodic check, in case a change was missed.
 const CHECK: Duration = Duration::from_secs(5);
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Ends when this manager does not lead any more.
+/// Reconciles membership until this manager loses leadership.
 pub(crate) async fn run(raft: &Raft) {
     let mut commits = raft.commits().1;
     loop {
@@ -37,7 +37,7 @@ pub(crate) async fn run(raft: &Raft) {
     }
 }
 
-/// Takes the next step, if there is one; returns when to look again at the latest.
+/// Performs the next membership change, if any. Returns the maximum delay before the next check.
 async fn step(raft: &Raft) -> Result<Duration, ProposeError> {
     let wanted = raft_membership::wanted(&raft.store());
     let members = raft.members();
@@ -66,7 +66,7 @@ async fn step(raft: &Raft) -> Result<Duration, ProposeError> {
         Some(Step::Voter(id)) => MemberChange::Voter(id),
         Some(Step::Remove(id)) => MemberChange::Remove(id),
         Some(Step::HandOver(id)) => {
-            tracing::info!(raft.heir = id, "handing the leadership over");
+            tracing::info!(raft.heir = id, "transferring leadership");
             raft.transfer_leadership(id);
             return Ok(PAUSE * 5);
         }
@@ -78,7 +78,7 @@ async fn step(raft: &Raft) -> Result<Duration, ProposeError> {
     }
 }
 
-/// Makes workers of those that are to be and are in the group no more; whether there were any.
+/// Completes the demotion of nodes that have left the Raft group. Returns whether there were any.
 async fn let_go(raft: &Raft, members: &BTreeSet<u64>) -> Result<bool, ProposeError> {
     let change = transaction::commit(raft, raft.store(), |store, context, changes| {
         node::let_go(store, members, context, changes);

@@ -1,4 +1,4 @@
-//! Where the other managers are, and connections to them that show this manager's certificate.
+//! Addresses of the other managers and mutual TLS connections to them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -20,26 +20,26 @@ const DIALER: Dialer = Dialer {
     ping_while_idle: true,
 };
 
-/// Managers whose own word of where they are is remembered; there are fewer, but for some that have gone.
+/// Number of self-reported manager addresses at which those of unknown managers are evicted.
 const MOST_CALLERS: usize = 64;
 
-/// Why a manager is not spoken to.
+/// Error returned when another manager cannot be contacted.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum PeerError {
-    /// It has told nobody where it is.
+    /// The manager's address is unknown.
     #[error("the address of manager {0} is not known")]
     NoAddress(u64),
-    /// It does not answer.
+    /// The connection failed.
     #[error("the manager at {address} can't be reached: {what}")]
     Unreachable {
-        /// Where.
+        /// The manager's address.
         address: String,
-        /// What the connection says.
+        /// The underlying connection error.
         what: String,
     },
 }
 
-/// Clones share it.
+/// Address book and connection pool for the other managers. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Peers {
     shared: Arc<Shared>,
@@ -48,10 +48,10 @@ pub(crate) struct Peers {
 struct Shared {
     credentials: Credentials,
     raft: OnceLock<Raft>,
-    /// As they have said themselves when they called.
+    /// Addresses that managers reported when connecting, by Raft ID.
     callers: Mutex<BTreeMap<u64, String>>,
     channels: Mutex<BTreeMap<String, Channel>>,
-    /// Where another manager says that this one is none any more.
+    /// Address of a manager that claims this node is no longer a manager.
     dismissal: watch::Sender<Option<String>>,
 }
 
@@ -67,9 +67,9 @@ impl Peers {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Raft needs its transport first, and the transport raft.
+    /// Sets the Raft handle. This is deferred because Raft and its transport depend on each other.
     pub(crate) fn set_raft(&self, raft: Raft) {
-        // Only the first one counts, and there is one.
+        // This is only called once.
         let _ = self.shared.raft.set(raft);
     }
 
@@ -82,21 +82,22 @@ impl Peers {
         self.shared.credentials.current().identity().cluster.clone()
     }
 
-    /// A manager of this one's group says that this one is none any more.
+    /// Records that manager `by` claims this node is no longer a manager.
     pub(crate) fn note_dismissal(&self, by: u64) {
         self.shared.dismissal.send_replace(self.address(by));
     }
 
-    /// Returns when a manager has said so: where it is, so that it can be asked what this node is.
+    /// Waits for such a claim and returns the claiming manager's address, where this node can
+    /// confirm its role.
     pub(crate) async fn dismissed(&self) -> String {
         let mut dismissal = self.shared.dismissal.subscribe();
-        // The sender is here.
+        // Cannot fail, because `self` holds the sender.
         let _ = dismissal.wait_for(Option::is_some).await;
         self.shared.dismissal.send_replace(None).unwrap_or_default()
     }
 
-    /// A manager has called from there. Nobody speaks for another one; of those that the store does not
-    /// know yet, a few are believed.
+    /// Records the address that a connecting manager reports. A node cannot set another manager's
+    /// address. A limited number of managers that are not in the store yet are accepted.
     pub(crate) fn note_caller(&self, caller: NodeId, raft_id: u64, address: &str) {
         let Some(store) = self.raft().map(Raft::store) else { return };
         let node = store.nodes().find(|node| node.raft_id.is_some_and(|id| id.get() == raft_id));
@@ -105,7 +106,7 @@ impl Peers {
             None => store.node(caller).is_some(),
         };
         if is_other || status_validation::check_name("the address", address).is_err() {
-            return tracing::warn!(node.id = %caller, raft.peer = raft_id, "not where that manager is");
+            return tracing::warn!(node.id = %caller, raft.peer = raft_id, "ignoring an invalid or spoofed manager address");
         }
         let mut callers = lock(&self.shared.callers);
         if callers.len() >= MOST_CALLERS {
@@ -116,7 +117,7 @@ impl Peers {
         callers.insert(raft_id, address.to_owned());
     }
 
-    /// Where a manager is: as it said when it last called, or as its node says.
+    /// Returns a manager's last self-reported address, or else the address in its node status.
     pub(crate) fn address(&self, raft_id: u64) -> Option<String> {
         if let Some(address) = lock(&self.shared.callers).get(&raft_id) {
             return Some(address.clone());
@@ -126,7 +127,7 @@ impl Peers {
         Some(node.status.address.clone()).filter(|address| !address.is_empty())
     }
 
-    /// Where the leader is; none when it is this manager, or nobody is known to lead.
+    /// Returns the leader's address, or `None` if this manager is the leader or no leader is known.
     pub(crate) fn leader_address(&self) -> Option<String> {
         match self.raft()?.leadership() {
             Leadership::Leader { .. } => None,
@@ -134,11 +135,11 @@ impl Peers {
         }
     }
 
-    /// A connection that has been opened: nothing has been sent over it when this fails.
+    /// Opens a new connection to a manager. No request has been sent if this fails.
     pub(crate) async fn connect(&self, raft_id: u64) -> Result<Channel, PeerError> {
         let address = self.address(raft_id).ok_or(PeerError::NoAddress(raft_id))?;
         self.connect_to(&address).await.inspect_err(|_| {
-            // It may have moved: its node says where to.
+            // The manager may have moved, so fall back to the address in the store.
             lock(&self.shared.callers).remove(&raft_id);
         })
     }
@@ -153,7 +154,7 @@ impl Peers {
         endpoint.connect().await.map_err(unreachable)
     }
 
-    /// Whether nothing was sent when a call failed: the connection could not be made again.
+    /// Returns whether a call failed while reconnecting, meaning that nothing was sent.
     pub(crate) fn is_unsent(error: &tonic::transport::Error) -> bool {
         let mut inner: Option<&dyn std::error::Error> = Some(error);
         while let Some(error) = inner {
@@ -165,7 +166,7 @@ impl Peers {
         false
     }
 
-    /// A connection that is kept and used again.
+    /// Returns a pooled connection to `address`, connecting if necessary.
     pub(crate) async fn kept(&self, address: &str) -> Result<Channel, PeerError> {
         if let Some(channel) = lock(&self.shared.channels).get(address) {
             return Ok(channel.clone());
@@ -175,7 +176,7 @@ impl Peers {
         Ok(channel)
     }
 
-    /// A kept connection has failed.
+    /// Evicts a failed connection from the pool.
     pub(crate) fn forget(&self, address: &str) {
         lock(&self.shared.channels).remove(address);
     }

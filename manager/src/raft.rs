@@ -1,9 +1,9 @@
-//! The replicated log under the store.
+//! The Raft log that replicates the store.
 //!
-//! One thread owns the raft node and everything it writes ([`driver`]); the rest of the process
-//! talks to it over channels. An entry is a [`ChangeSet`](shoal_proto::v1::ChangeSet); applying
-//! committed entries in order to [`Store`] is all that ever changes the store. All proposals that
-//! arrive while the disk is busy become one batch with one fsync.
+//! One thread owns the Raft node and its files ([`driver`]); the rest of the process communicates
+//! with it over channels. Each entry is a [`ChangeSet`](shoal_proto::v1::ChangeSet), and the
+//! [`Store`] changes only by applying committed entries in order. Proposals that arrive during a
+//! disk write are batched into one fsync.
 
 mod bootstrap;
 mod compaction;
@@ -39,86 +39,89 @@ use crate::random;
 use driver::{Driver, Order};
 use snapshot::SnapshotFiles;
 
-/// How a manager takes part in raft.
+/// Configuration for a Raft member.
 #[derive(Debug, Clone)]
 pub struct RaftConfig {
-    /// Folder of the log and the snapshots; made when missing.
+    /// Directory for the log and snapshots. Created if missing.
     pub dir: PathBuf,
-    /// This manager's number in the group; from 1.
+    /// This member's Raft ID. Must be nonzero.
     pub raft_id: u64,
-    /// The unit of the two below.
+    /// Duration of one tick, the unit of the heartbeat and election timeouts.
     pub tick: Duration,
     /// Ticks between a leader's heartbeats.
     pub heartbeat_ticks: usize,
-    /// Ticks without a leader before an election, at the least; half as many again at the most.
+    /// Minimum election timeout in ticks. The actual timeout is randomized up to 1.5 times this
+    /// value.
     pub election_ticks: usize,
-    /// Applied entries between two snapshots. The last two are kept, and the log from the older
-    /// one on.
+    /// Number of applied entries between snapshots. The last two snapshots are kept, along with the
+    /// log since the older one.
     pub snapshot_every: u64,
-    /// What an empty folder means.
+    /// How to initialize the Raft state.
     pub begin: Begin,
-    /// What the log and the snapshots are encrypted with.
+    /// Key that encrypts the log and snapshots.
     pub key: DataKey,
 }
 
-/// What a manager with an empty folder is.
+/// How a Raft member initializes its state.
 #[derive(Debug, Clone)]
 pub enum Begin {
-    /// The first of a new group.
+    /// If the directory is empty, create a new group.
     Found,
-    /// One that a group that is there takes in: it waits until it is told of everything.
+    /// If the directory is empty, join an existing group and wait for its state.
     Join,
-    /// The first of a new group that begins with this store.
+    /// If the directory is empty, create a new group from this store.
     Restore(Box<Store>),
-    /// Whatever the folder holds: this member goes on alone with all that it knows, committed or
-    /// not. To be used when most of the group are lost for good.
+    /// Form a single-member group from the existing data, including uncommitted entries. Used when
+    /// the quorum is permanently lost.
     Alone,
 }
 
-/// Who is in a group, by their numbers.
+/// The members of a Raft group, by Raft ID.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Members {
-    /// Those that elect, and whose word makes an entry committed.
+    /// Members that vote in elections and count toward the quorum.
     pub voters: BTreeSet<u64>,
-    /// Those that are told everything and have no say.
+    /// Members that replicate the log without voting.
     pub learners: BTreeSet<u64>,
 }
 
-/// A change of who is in the group; one at a time.
+/// A Raft membership change. Only one may be in progress at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemberChange {
-    /// Takes in a member that is told everything and has no say, or takes a voter's say away.
+    /// Adds a learner, or demotes a voter to learner.
     Learner(u64),
-    /// Gives a member a say.
+    /// Promotes a member to voter.
     Voter(u64),
-    /// Lets a member go.
+    /// Removes a member.
     Remove(u64),
 }
 
-/// A message to another member, to be carried by whatever means: it may be lost, come late or
-/// twice.
+/// A message for another member. The transport may drop, delay or duplicate it.
 #[derive(Debug, Clone)]
 pub struct Outgoing {
-    /// Whom to.
+    /// Raft ID of the recipient.
     pub to: u64,
-    /// For [`Raft::step`] there; a snapshot's lacks what is in it: see [`Self::complete`].
+    /// Encoded message for the recipient's [`Raft::step`]. Snapshot data is omitted; see
+    /// [`Self::complete`].
     pub bytes: Vec<u8>,
-    /// Where a snapshot is to be read.
+    /// Source of the snapshot data, for a snapshot message.
     snapshot: Option<SnapshotFiles>,
 }
 
 impl Outgoing {
-    /// It holds a snapshot: say how its way ended with [`Raft::sent_snapshot`].
+    /// Returns whether this is a snapshot message, whose delivery must be reported with
+    /// [`Raft::sent_snapshot`].
     #[must_use]
     pub fn is_snapshot(&self) -> bool {
         self.snapshot.is_some()
     }
 
-    /// All of it, for [`Raft::step`]. A snapshot is read from the disk, which takes as long as it is
-    /// large: that is for whoever carries it, while raft goes on.
+    /// Returns the full encoded message for [`Raft::step`]. Snapshot data is read from disk here,
+    /// in the transport, so that it does not block the Raft thread.
     ///
     /// # Errors
-    /// No snapshot that the member can begin with can be read.
+    ///
+    /// Returns an error if no usable snapshot can be read.
     pub fn complete(self) -> Result<Vec<u8>, RaftError> {
         match self.snapshot {
             Some(files) => files.complete(&self.bytes),
@@ -127,12 +130,12 @@ impl Outgoing {
     }
 }
 
-/// What carries messages away; it must not block.
+/// Callback that sends outgoing messages. Must not block.
 pub type Outbox = Box<dyn FnMut(Outgoing) + Send>;
 
 impl RaftConfig {
-    /// Ticks of 50 ms, heartbeats each 200 ms, elections after 1 to 1.5 s, a snapshot each 10,000
-    /// entries.
+    /// Returns the defaults: 50 ms ticks, 200 ms heartbeats, a 1 to 1.5 s election timeout and a
+    /// snapshot every 10,000 entries.
     #[must_use]
     pub fn new(dir: PathBuf, key: DataKey) -> Self {
         Self {
@@ -148,79 +151,80 @@ impl RaftConfig {
     }
 }
 
-/// Why raft could not start, or stopped.
+/// Error that prevents Raft from starting or continuing.
 #[derive(Debug, thiserror::Error)]
 pub enum RaftError {
-    /// A file or folder of the log.
+    /// An I/O error on a Raft file or directory.
     #[error("raft: {}: {source}", path.display())]
     Io {
-        /// Which.
+        /// The affected path.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         #[source]
         source: std::io::Error,
     },
     /// The log can't be read or written.
     #[error("raft log in {}: {source}", path.display())]
     Log {
-        /// The log's folder.
+        /// The log directory.
         path: PathBuf,
-        /// What the log's library said.
+        /// The error from `raft-engine`.
         #[source]
         source: raft_engine::Error,
     },
-    /// No room for the log.
+    /// The disk is full.
     #[error("raft log in {}: the disk is full: {source}; free some space", path.display())]
     Full {
-        /// The log's folder.
+        /// The log directory.
         path: PathBuf,
-        /// What the log's library said.
+        /// The error from `raft-engine`.
         #[source]
         source: raft_engine::Error,
     },
-    /// The log or a snapshot is damaged, or one lacks what the other needs.
-    #[error("raft: {}: {what}; restore it from a backup or start with an empty folder", path.display())]
+    /// The log or a snapshot is corrupt, or they are inconsistent.
+    #[error("raft: {}: {what}; restore it from a backup or start with an empty directory", path.display())]
     Corrupt {
-        /// The file or folder.
+        /// The affected file or directory.
         path: PathBuf,
-        /// What is wrong with it.
+        /// Description of the problem.
         what: String,
     },
-    /// The raft library refused its own state.
+    /// An error from the Raft library.
     #[error("raft: {0}")]
     Raft(#[from] raft::Error),
     /// The thread could not be started.
-    #[error("raft: no thread: {0}")]
+    #[error("raft: worker thread failed: {0}")]
     Thread(#[source] std::io::Error),
 }
 
-/// Why a proposal did not commit, or is not known to have.
+/// Error returned when a proposal was not committed or its outcome is unknown.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ProposeError {
-    /// It was made from a state that is not the newest; nothing was done.
+    /// The proposal conflicts with newer state. Nothing was applied.
     #[error(transparent)]
     Conflict(#[from] Conflict),
-    /// Another manager leads.
+    /// This manager is not the leader.
     #[error("this manager is not the leader")]
     NotLeader {
-        /// The leader's number, when known.
+        /// The leader's Raft ID, if known.
         leader: Option<u64>,
     },
-    /// This manager led and does not any more. The change is not confirmed; it may still commit.
-    #[error("the leader changed meanwhile; look whether the change was made, and try again if not")]
+    /// Leadership was lost. The change is unconfirmed and may still commit.
+    #[error("the leader changed during the request; check whether the change was applied, and try \
+         again if not")]
     LeaderChanged,
-    /// Who is in the group is being changed already, or can't be changed so.
-    #[error("the managers can't be changed so: {0}")]
+    /// The membership change is invalid, or another is in progress.
+    #[error("cannot change the set of managers: {0}")]
     Members(String),
     /// The log can't be written. The change is not confirmed; it may still commit later.
     #[error("{0}, then try again")]
     Storage(String),
-    /// More than one entry may hold.
-    #[error("the change is {size} bytes, more than the {limit} that one change may have")]
+    /// The change exceeds the maximum entry size.
+    #[error("the change is too large: {size} bytes exceeds the limit of {limit}")]
     TooLarge {
         /// Bytes of the encoded change.
         size: usize,
-        /// The bound in bytes.
+        /// The limit in bytes.
         limit: usize,
     },
     /// This manager is stopping.
@@ -245,38 +249,38 @@ impl ProposeError {
     }
 }
 
-/// Whether this manager leads.
+/// This manager's leadership state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Leadership {
-    /// It does, and has applied everything that was committed before its term.
+    /// This manager is the leader and has applied all entries committed before its term.
     Leader {
-        /// Its term.
+        /// The current term.
         term: u64,
     },
-    /// It does not.
+    /// This manager is not the leader.
     Follower {
-        /// Who does, when known.
+        /// The leader's Raft ID, if known.
         leader: Option<u64>,
     },
 }
 
-/// One applied entry.
+/// An applied log entry.
 #[derive(Debug, Clone)]
 pub struct Commit {
-    /// Its index.
+    /// The entry's Raft index.
     pub index: u64,
-    /// The store after it.
+    /// The store after applying the entry.
     pub store: Store,
-    /// What it did; empty when its changes were refused.
+    /// The resulting events. Empty if the changes were rejected.
     pub events: Arc<[Event]>,
-    /// The store came whole from the leader, for many entries at once: what they did is not known,
-    /// and who follows the store looks at all of it again.
+    /// Whether the store was replaced by a snapshot from the leader. No events are available, so
+    /// subscribers must rescan the store.
     pub whole: bool,
 }
 
 impl Commit {
-    /// Whether it may have made, changed or deleted an object of which `concerns` says so, before or
-    /// after.
+    /// Returns whether the commit may have affected an object whose old or new value matches
+    /// `concerns`.
     pub fn touches(&self, concerns: impl Fn(&Object) -> bool) -> bool {
         self.whole
             || self.events.iter().any(|event| match event {
@@ -286,20 +290,20 @@ impl Commit {
     }
 }
 
-/// Numbers for people.
+/// Raft status for diagnostics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Status {
-    /// This manager's number.
+    /// This member's Raft ID.
     pub id: u64,
     /// The current term.
     pub term: u64,
     /// Last applied index.
     pub applied: u64,
-    /// The leader's number; 0 for none.
+    /// The leader's Raft ID, or 0 if there is none.
     pub leader: u64,
     /// Batches written to the log since the start, each with one fsync.
     pub log_writes: u64,
-    /// The log can't be written; it is tried again and again.
+    /// Whether log writes are failing and being retried.
     pub is_stuck: bool,
 }
 
@@ -309,20 +313,20 @@ pub struct Raft {
     orders: Sender<Order>,
     published: Published,
     pulse: Pulse,
-    /// For bytes of other members' messages that the thread has not taken in yet.
+    /// Byte budget for incoming messages that the thread has not processed yet.
     room: Arc<Semaphore>,
     /// Raft IDs of the managers to which the transport has an open connection.
     connected: Arc<Mutex<BTreeSet<u64>>>,
 }
 
-/// Bytes of messages that wait for the thread: the largest snapshot, and what else comes with it.
+/// Maximum bytes of queued incoming messages: the largest snapshot plus headroom.
 const MAX_WAITING: usize = (1 << 30) + (64 << 20);
 
-/// Work that takes longer than this is a disk that does not answer. Others hold an election after
-/// as long.
+/// How long the Raft thread may be busy before it counts as stalled on the disk. Matches the
+/// default election timeout.
 const ASLEEP: Duration = Duration::from_secs(1);
 
-/// When the raft thread was last done with its work.
+/// The time at which the Raft thread last completed a work cycle.
 #[derive(Clone)]
 struct Pulse {
     origin: Instant,
@@ -346,11 +350,13 @@ impl Pulse {
     }
 }
 
-/// Starts raft on the folder: a new group of one when it is empty, else from what it holds.
-/// Returns when the state that was committed and known to be is in the store.
+/// Starts the Raft thread from the data in the configured directory, or as `config.begin`
+/// specifies. Returns once all entries known to be committed are applied.
 ///
 /// # Errors
-/// The folder can't be used, is full, is damaged, or holds what this version can't read.
+///
+/// Returns an error if the directory is inaccessible, full, corrupt or written by an incompatible
+/// version.
 pub async fn start(config: RaftConfig, outbox: Outbox) -> Result<Raft, RaftError> {
     let (orders, inbox) = channel();
     let (ready, started) = oneshot::channel();
@@ -361,7 +367,7 @@ pub async fn start(config: RaftConfig, outbox: Outbox) -> Result<Raft, RaftError
         .name("raft".to_owned())
         .spawn(move || match Member::open(config, outbox, Box::new(random::bits)) {
             Ok((member, published)) => {
-                // Nobody waits any more: the caller was dropped, and so is the last handle.
+                // If the caller was dropped, no handle remains and the driver exits.
                 let _ = ready.send(Ok(published));
                 Driver::new(tick, member, inbox, own_pulse).run();
             }
@@ -369,7 +375,7 @@ pub async fn start(config: RaftConfig, outbox: Outbox) -> Result<Raft, RaftError
         })
         .map_err(RaftError::Thread)?;
     let published = started.await.unwrap_or_else(|_| {
-        Err(RaftError::Thread(std::io::Error::other("it ended before it was ready")))
+        Err(RaftError::Thread(std::io::Error::other("the thread exited during startup")))
     })?;
     Ok(Raft {
         orders,
@@ -396,17 +402,19 @@ impl Raft {
         self.connected.lock().unwrap_or_else(PoisonError::into_inner).contains(&peer)
     }
 
-    /// Commits the changes, all or none. Returns the commit: its store holds them.
+    /// Commits `changes` atomically and returns the resulting commit.
     ///
     /// # Errors
+    ///
     /// See [`ProposeError`].
     pub async fn propose(&self, changes: Vec<Change>) -> Result<Commit, ProposeError> {
         self.propose_for(None, changes).await
     }
 
-    /// The same for whoever has asked for it.
+    /// Commits `changes` atomically and attributes them to `author`.
     ///
     /// # Errors
+    ///
     /// See [`ProposeError`].
     pub async fn propose_for(
         &self,
@@ -419,65 +427,68 @@ impl Raft {
         answer.await.unwrap_or(Err(ProposeError::Stopped))
     }
 
-    /// The store with everything that was committed anywhere before the call (ReadIndex).
+    /// Returns a store that includes everything committed before the call (ReadIndex).
     ///
-    /// It waits while nobody leads, and for an answer that may have been lost on its way: give it a
-    /// time, and ask again.
+    /// This can wait indefinitely if there is no leader or a message is lost, so callers must time
+    /// out and retry.
     ///
     /// # Errors
-    /// This manager loses its leadership, or stops.
+    /// Returns an error if this manager loses leadership or stops.
     pub async fn read_barrier(&self) -> Result<Store, ProposeError> {
         let (reply, answer) = oneshot::channel();
         self.send(Command::Read { reply })?;
         answer.await.unwrap_or(Err(ProposeError::Stopped))
     }
 
-    /// Takes in a message of another member's. One that can't be read is dropped, and one for which there
-    /// is no room while the disk is slow: raft sends again.
+    /// Delivers a message from another member. It is dropped if it is malformed or the queue is
+    /// full; Raft retransmits as needed.
     pub fn step(&self, bytes: Vec<u8>) {
         let size = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
         if let Ok(room) = Arc::clone(&self.room).try_acquire_many_owned(size) {
-            // A raft that has stopped needs no messages.
+            // Ignore the error if Raft has stopped.
             let _ = self.orders.send(Order::Step { bytes, room });
         }
     }
 
-    /// How the way of a snapshot to a member ended.
+    /// Reports whether a snapshot was delivered to a member.
     pub fn sent_snapshot(&self, to: u64, arrived: bool) {
         let _ = self.send(Command::SentSnapshot { to, arrived });
     }
 
-    /// A member can't be reached: it is asked less often until it is heard of.
+    /// Reports a member as unreachable, so that Raft only probes it until it responds.
     pub fn unreachable(&self, member: u64) {
         let _ = self.send(Command::Unreachable { member });
     }
 
-    /// Changes who is in the group. Returns when the change is committed and in force here.
+    /// Changes the group's membership and waits until the change is applied locally.
     ///
     /// # Errors
-    /// This manager does not lead, another change is under way, or the change makes no sense.
+    ///
+    /// Returns an error if this manager is not the leader, another change is in progress or the
+    /// change is invalid.
     pub async fn change_members(&self, change: MemberChange) -> Result<Members, ProposeError> {
         let (reply, answer) = oneshot::channel();
         self.send(Command::ChangeMembers { change, reply })?;
         answer.await.unwrap_or(Err(ProposeError::Stopped))
     }
 
-    /// The members that have all of the log, or nearly; only the leader can tell.
+    /// Returns the members that have replicated all or nearly all of the log.
     ///
     /// # Errors
-    /// This manager does not lead.
+    ///
+    /// Returns an error if this manager is not the leader.
     pub async fn caught_up(&self) -> Result<BTreeSet<u64>, ProposeError> {
         let (reply, answer) = oneshot::channel();
         self.send(Command::CaughtUp { reply })?;
         answer.await.unwrap_or(Err(ProposeError::Stopped))
     }
 
-    /// Asks a voter to lead instead of this manager. What comes of it the leadership tells.
+    /// Starts transferring leadership to a voter. Watch [`Self::leadership`] for the result.
     pub fn transfer_leadership(&self, to: u64) {
         let _ = self.send(Command::Transfer { to });
     }
 
-    /// Who is in the group, as far as is known here.
+    /// Returns the locally known group membership.
     #[must_use]
     pub fn members(&self) -> Members {
         self.published.members()
@@ -487,81 +498,82 @@ impl Raft {
         self.orders.send(Order::Do(command)).map_err(|_| ProposeError::Stopped)
     }
 
-    /// The store as of the newest entry applied here.
+    /// Returns the store as of the last locally applied entry.
     #[must_use]
     pub fn store(&self) -> Store {
         self.published.store()
     }
 
-    /// What it shows, without a hold on the thread: that ends all the same when nobody else needs it.
+    /// Returns a read-only view of the Raft state that does not keep the thread alive.
     pub(crate) fn published(&self) -> Published {
         self.published.clone()
     }
 
-    /// Numbers for people.
+    /// Returns the Raft status for diagnostics.
     #[must_use]
     pub fn status(&self) -> Status {
         self.published.status()
     }
 
-    /// Whether this manager leads now.
+    /// Returns the current leadership state.
     #[must_use]
     pub fn leadership(&self) -> Leadership {
         self.published.leadership()
     }
 
-    /// Whether this manager leads, with everything applied that was committed before its term.
+    /// Returns whether this manager is the leader and has applied all entries committed before its
+    /// term.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         matches!(self.leadership(), Leadership::Leader { .. })
     }
 
-    /// Whether raft has done its work lately. A disk that does not answer holds it up, and others may
-    /// lead already while this manager can't know.
+    /// Returns whether the Raft thread has made progress recently. If a stalled disk blocks it,
+    /// another leader may have been elected without this manager noticing.
     #[must_use]
     pub fn is_awake(&self) -> bool {
         self.pulse.age() < ASLEEP
     }
 
-    /// Waits until `done` says so of the leadership; false when raft has stopped.
+    /// Waits until the leadership state satisfies `done`. Returns `false` if Raft has stopped.
     pub async fn leadership_until(&self, done: impl Fn(Leadership) -> bool) -> bool {
         self.published.leadership_until(done).await
     }
 
-    /// Waits until this manager leads; false when raft has stopped.
+    /// Waits until this manager is the leader. Returns `false` if Raft has stopped.
     pub async fn elected(&self) -> bool {
         self.leadership_until(|now| matches!(now, Leadership::Leader { .. })).await
     }
 
-    /// Waits until this manager does not lead, or raft has stopped.
+    /// Waits until this manager is not the leader or Raft has stopped.
     pub async fn deposed(&self) {
         self.leadership_until(|now| matches!(now, Leadership::Follower { .. })).await;
     }
 
-    /// Returns when raft has stopped.
+    /// Waits until Raft has stopped.
     pub async fn stopped(&self) {
         self.leadership_until(|_| false).await;
     }
 
-    /// Waits until `done` says so of the store; false when raft has stopped.
+    /// Waits until the store satisfies `done`. Returns `false` if Raft has stopped.
     pub async fn store_until(&self, done: impl Fn(&Store) -> bool) -> bool {
         self.published.store_until(done).await
     }
 
-    /// The store, and every commit after it, each once. A reader that falls behind gets
-    /// [`broadcast::error::RecvError::Lagged`] and starts over from [`Self::store`]; when raft has
-    /// stopped, it gets [`broadcast::error::RecvError::Closed`] after the last one.
+    /// Returns the current store and a receiver that yields each later commit once. A lagging
+    /// receiver gets [`broadcast::error::RecvError::Lagged`] and must restart from [`Self::store`].
+    /// After Raft stops, it gets [`broadcast::error::RecvError::Closed`].
     #[must_use]
     pub fn commits(&self) -> (Store, broadcast::Receiver<Commit>) {
         self.published.subscribe()
     }
 
-    /// Stops the thread after what it is doing; later proposals are refused. Afterwards nothing of
-    /// the folder is in use.
+    /// Stops the thread after its current work and rejects later proposals. When this returns, no
+    /// file in the directory is open.
     pub async fn shutdown(&self) {
         let (reply, done) = oneshot::channel();
         if self.orders.send(Order::Shutdown { reply }).is_ok() {
-            // An error means that the thread has ended already.
+            // An error means that the thread has already exited.
             let _ = done.await;
         }
     }

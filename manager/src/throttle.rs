@@ -1,4 +1,5 @@
-//! Whoever asks this manager for more than its share waits, and is refused when that would take too long.
+//! Per-client rate limiting. Requests over the limit are delayed, or rejected if the delay would be
+//! too long.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -7,13 +8,14 @@ use shoal_core::dispatch::rate_limit::Limiter;
 use tokio::time::Instant;
 use tonic::Status;
 
-/// Agents wait a little longer than this before they ask again.
+/// Longest delay before a request is rejected instead. Slightly shorter than the time after which
+/// agents retry.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Askers by what they are known by.
+/// A rate limiter keyed by client identity.
 pub(crate) struct Throttle<K> {
     limiter: Mutex<Limiter<K>>,
-    /// What the times in it count from.
+    /// Reference point for the limiter's timestamps.
     origin: Instant,
 }
 
@@ -24,7 +26,8 @@ impl<K> Default for Throttle<K> {
 }
 
 impl<K: Ord> Throttle<K> {
-    /// How long the asker has to wait for something that costs so much, which is never refused.
+    /// Charges `cost` to a client and returns how long the client must wait. Never rejects the
+    /// request.
     pub(crate) fn spend(&self, who: K, cost: Duration) -> Duration {
         let mut limiter = self.limiter.lock().unwrap_or_else(PoisonError::into_inner);
         limiter.admit(who, cost, Duration::MAX, self.origin.elapsed()).unwrap_or_default()
@@ -38,7 +41,7 @@ impl<K: Ord> Throttle<K> {
         };
         let wait = wait.ok_or_else(|| {
             Status::unavailable(
-                "the managers are asked for too much at once from there; try again in a moment",
+                "too many requests to the managers from this client; try again in a moment",
             )
         })?;
         if !wait.is_zero() {

@@ -1,5 +1,4 @@
-//! Changes of the store: decided on its newest state, committed, and decided anew when somebody else
-//! was faster.
+//! Optimistic store transactions: decide on the latest state, commit, and retry on conflict.
 
 use std::time::{Duration, SystemTime};
 
@@ -10,14 +9,14 @@ use shoal_proto::v1::Author;
 use crate::raft::{Commit, ProposeError, Raft};
 use crate::random;
 
-/// Tries to commit a change that others keep overtaking.
+/// Maximum number of commit attempts.
 const MAX_TRIES: u32 = 20;
-/// The pause before the next try is up to so much longer with each: those who have met, and would decide alike again,
-/// come one after the other.
+/// Increase in the maximum random delay per retry. The jitter separates writers that would
+/// otherwise conflict again.
 const SPREAD: Duration = Duration::from_millis(10);
 
-/// Commits what `decide` makes of `store`, and of a newer one when that has been overtaken. Returns
-/// what was decided and the store with it, also when there was nothing to change.
+/// Runs `decide` on `store` and commits its changes, retrying on a newer store after a conflict.
+/// Returns the result and the resulting store, even if there were no changes.
 pub(crate) async fn commit<T, E: From<ProposeError>>(
     raft: &Raft,
     store: Store,
@@ -26,7 +25,7 @@ pub(crate) async fn commit<T, E: From<ProposeError>>(
     commit_for(None, raft, store, decide).await
 }
 
-/// The same for whoever has asked for it.
+/// Commits like [`commit`] and attributes the changes to `author`.
 pub(crate) async fn commit_for<T, E: From<ProposeError>>(
     author: Option<&Author>,
     raft: &Raft,
@@ -46,7 +45,7 @@ pub(crate) async fn commit_for<T, E: From<ProposeError>>(
         }
         match raft.propose_for(author.cloned(), changes.into_vec()).await {
             Ok(Commit { store, .. }) => return Ok((decided, store)),
-            // On the newer state there is another way, or better words for what stands against it.
+            // On the newer state, `decide` either succeeds or reports a clearer error.
             Err(ProposeError::Conflict(_)) if tries < MAX_TRIES => {
                 let share = (random::bits() % 1000) as u32;
                 tokio::time::sleep(SPREAD * (tries - 1) * share / 1000).await;

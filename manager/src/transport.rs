@@ -1,6 +1,7 @@
-//! Carries raft's messages between managers: one stream to each of the others for as long as the
-//! connection holds, and a call of its own for each snapshot, so that heartbeats don't wait behind
-//! it. What can't be sent is dropped: raft sends again.
+//! Transports Raft messages between managers.
+//!
+//! Each peer has one long-lived stream. Each snapshot uses a separate RPC so that it does not delay
+//! heartbeats. Messages that cannot be sent are dropped, because Raft retransmits them.
 
 mod peer;
 
@@ -22,27 +23,28 @@ use crate::join::{is_removed, missing, removed};
 use crate::peers::Peers;
 use crate::raft::{Outbox, Outgoing, Raft};
 
-/// Bytes of one part at the most; larger messages are sent in pieces.
+/// Maximum size of a stream part, in bytes. Larger messages are split into chunks.
 const PART: usize = 1 << 20;
-/// Bytes of one message at the most, and of all together that are not whole yet.
+/// Maximum size in bytes of one message, and of all partially received messages combined.
 const MAX_MESSAGE: usize = 1 << 30;
-/// Messages that wait for one peer; more are dropped.
+/// Maximum number of messages queued per peer. Further messages are dropped.
 const BACKLOG: usize = 4096;
 
-/// Who sends: its number, and where it is to be found.
+/// The Raft ID and address of the sending manager.
 #[derive(Debug, Clone)]
 pub(crate) struct Sender {
     pub(crate) raft_id: u64,
     pub(crate) address: String,
 }
 
-/// What raft is started with: puts each message into its peer's queue.
+/// Creates the callback through which Raft sends messages. It puts each message in its peer's
+/// queue.
 pub(crate) fn outbox(sender: Sender, peers: Peers) -> Outbox {
     let runtime = Handle::current();
     let mut queues: BTreeMap<u64, mpsc::Sender<Outgoing>> = BTreeMap::new();
     Box::new(move |message| {
         let to = message.to;
-        // Those to managers that the group has let go have ended.
+        // Drop the closed queues of managers that were removed from the Raft group.
         queues.retain(|_, queue| !queue.is_closed());
         let queue = queues.entry(to).or_insert_with(|| {
             let (queue, inbox) = mpsc::channel(BACKLOG);
@@ -55,7 +57,7 @@ pub(crate) fn outbox(sender: Sender, peers: Peers) -> Outbox {
     })
 }
 
-/// Tells raft of a message that does not arrive.
+/// Notifies Raft that a message could not be delivered.
 fn lose(peers: &Peers, message: &Outgoing) {
     let Some(raft) = peers.raft() else { return };
     raft.unreachable(message.to);
@@ -64,12 +66,12 @@ fn lose(peers: &Peers, message: &Outgoing) {
     }
 }
 
-/// The other end; clones share it.
+/// The gRPC service that receives Raft messages. Clones share state.
 #[derive(Clone)]
 pub(crate) struct RaftService {
     raft: Raft,
     peers: Peers,
-    /// Bytes that there may be still of large messages that are not whole, of all managers together.
+    /// Remaining buffer budget for partially received messages, in bytes, shared by all peers.
     room: Arc<Semaphore>,
 }
 
@@ -91,23 +93,25 @@ impl Members for Raft {
 
     fn check_manager(&self, peer: &NodeIdentity) -> Result<(), Status> {
         if peer.role != NodeRole::Manager {
-            return Err(Status::permission_denied("only managers are spoken to here"));
+            return Err(Status::permission_denied("only managers may call this endpoint"));
         }
         check_role(self, peer.node)
     }
 }
 
-/// On a refusal that says that the caller is a manager no more, as far as is known here.
+/// Metadata key on an error meaning that, according to the local store, the caller is no longer a
+/// manager.
 const DISMISSED: &str = "shoal-dismissed";
 
 fn is_dismissal(refusal: &Status) -> bool {
     refusal.metadata().contains_key(DISMISSED)
 }
 
-/// A manager that joins knows no node yet, and takes whoever has a manager's certificate.
+/// Checks that node `id` is still a manager. A joining manager has no node list yet, so it accepts
+/// any manager certificate.
 fn check_role(raft: &Raft, id: NodeId) -> Result<(), Status> {
     check_part(raft, id).map_err(|mut refusal| {
-        // Who does not know the caller can't say what it is.
+        // Do not mark the error for an unknown caller, whose role cannot be determined.
         if refusal.code() == Code::PermissionDenied {
             refusal.metadata_mut().insert(DISMISSED, MetadataValue::from_static("1"));
         }
@@ -125,8 +129,8 @@ fn check_part(raft: &Raft, id: NodeId) -> Result<(), Status> {
     }
     match store.node(id) {
         Some(node) if node.present_role() == NodeRole::Manager => Ok(()),
-        Some(_) => Err(Status::permission_denied(format!("node {id} is not a manager any more"))),
-        // One that has just joined may be known to the leader alone.
+        Some(_) => Err(Status::permission_denied(format!("node {id} is no longer a manager"))),
+        // A node that just joined may be known only to the leader.
         None if !raft.is_leader() => Ok(()),
         None => Err(missing(&store, id)),
     }
@@ -147,7 +151,8 @@ impl raft_server::Raft for RaftService {
         loop {
             let part = tokio::select! {
                 part = parts.next() => part.transpose()?,
-                // The sender is to connect anew: this node may be a manager again already, with another raft.
+                // Make the sender reconnect: this node may already have been promoted again, with a
+                // new Raft instance.
                 () = &mut stopped => return Err(Status::unavailable("this manager has stopped")),
             };
             let Some(part) = part else { break };
@@ -161,7 +166,7 @@ impl raft_server::Raft for RaftService {
             if !part.piece.is_empty() {
                 let size = u32::try_from(part.piece.len()).unwrap_or(u32::MAX);
                 let room = Arc::clone(&self.room).try_acquire_many_owned(size).map_err(|_| {
-                    Status::resource_exhausted("large messages of more than 1 GiB are on their way")
+                    Status::resource_exhausted("partially received Raft messages exceed the 1 GiB limit")
                 })?;
                 match &mut held {
                     Some(held) => held.merge(room),

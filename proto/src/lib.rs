@@ -1,7 +1,7 @@
-//! The messages of Shoal's APIs and of its replicated log, and the small types that go with
-//! them: ids, states, units, what is wrong with a file. No I/O, no clock, no randomness.
+//! Protobuf messages for Shoal's APIs and Raft log, plus supporting types such as IDs, states,
+//! units and diagnostics. This crate uses no I/O, clocks or randomness.
 
-#![allow(clippy::unwrap_used)] // only in code that the protobuf compiler writes
+#![allow(clippy::unwrap_used)] // Only for generated protobuf code.
 
 pub mod api;
 pub mod net;
@@ -18,12 +18,12 @@ pub mod v1 {
 /// The encoded file descriptors, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/descriptors.bin");
 
-/// Version of the protocol between nodes. It goes up with a change that agents and managers of the
-/// version before don't understand.
+/// Version of the node-to-node protocol. Incremented for every change that is incompatible with
+/// older agents and managers.
 pub const PROTOCOL: u32 = 2;
 
-/// Bytes that the headers of an answer may have, for whoever asks. Errors are in them, and a file can have a hundred;
-/// of more than 16 KiB, which is usual, a client would hear nothing.
+/// Maximum size of response headers that clients accept, in bytes. gRPC sends errors in headers,
+/// and up to 100 diagnostics can exceed the usual 16 KiB limit.
 pub const MAX_HEADERS: u32 = 1 << 20;
 
 pub use api::error_info::StatusExt;

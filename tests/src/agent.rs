@@ -1,4 +1,4 @@
-//! A real agent on a host, and `ctl` to talk to it.
+//! Runs a real agent on a test host and drives it with `ctl`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,10 +13,10 @@ use serde_json::Value;
 use crate::disk::Disk;
 use crate::{Host, Relay, binary, busybox_root, for_containers, hello_tar, until};
 
-/// Agents that have imported an image, by its name: their sockets.
+/// Maps each image name to the socket of an agent that has imported the image.
 static IMPORTED: Mutex<BTreeMap<String, PathBuf>> = Mutex::new(BTreeMap::new());
 
-/// What a `ctl` call came to.
+/// Exit code and output of a `ctl` invocation.
 #[derive(Debug, Clone)]
 pub struct Output {
     pub code: i32,
@@ -24,25 +24,25 @@ pub struct Output {
     pub stderr: String,
 }
 
-/// Its containers are killed and its folders removed when it is dropped.
+/// An agent under test. Dropping it kills its containers and removes its directories.
 pub struct Agent {
     pub host: Host,
     dir: tempfile::TempDir,
     process: Option<Child>,
-    /// A disk of its own.
+    /// Mount point of the tmpfs that backs the data directory, if any.
     mounted: Option<String>,
-    /// The same with blocks.
+    /// Loop device that backs the data directory, if any.
     disk: Option<Disk>,
-    /// Further flags of each start.
+    /// Extra flags passed on every start.
     flags: Vec<String>,
-    /// And variables.
+    /// Extra environment variables set on every start.
     environment: Vec<(String, String)>,
-    /// What its next start executes.
+    /// Binary to execute on the next start.
     program: PathBuf,
 }
 
 impl Agent {
-    /// Starts it and waits until it answers.
+    /// Starts an agent and waits until it is ready.
     #[must_use]
     pub fn start() -> Self {
         let mut agent = Self::prepare();
@@ -50,13 +50,13 @@ impl Agent {
         agent
     }
 
-    /// A host and folders, without an agent yet.
+    /// Creates a host and directories without starting the agent.
     #[must_use]
     pub fn prepare() -> Self {
         Self::on(Host::new(), &[])
     }
 
-    /// The same on a host that is there, to be started with these flags too.
+    /// Prepares an agent with extra `flags` on an existing host, without starting it.
     #[must_use]
     pub fn on(host: Host, flags: &[&str]) -> Self {
         let dir = tempfile::Builder::new().prefix("shoal-test-").tempdir().unwrap();
@@ -70,13 +70,14 @@ impl Agent {
         self.dir.path()
     }
 
-    /// Its socket for people.
+    /// Returns the path of the API socket.
     #[must_use]
     pub fn socket(&self) -> PathBuf {
         self.dir().join("run/shoal.sock")
     }
 
-    /// Where people reach it from elsewhere, as by a socket that ssh forwards: it sees none of their files.
+    /// Starts a relay that simulates an SSH-forwarded socket. The agent cannot access the files of
+    /// clients that connect through it.
     #[must_use]
     pub fn from_afar(&self) -> Relay {
         Relay::start(&self.dir().join("afar.sock"), self.socket())
@@ -91,7 +92,7 @@ impl Agent {
         fs::read_to_string(self.log_path()).unwrap_or_default()
     }
 
-    /// The agent's command line, with its folders.
+    /// Builds the agent's command line, including its data and run directories.
     #[must_use]
     pub fn command(&self) -> Command {
         let mut command = self.host.command(self.program.to_str().unwrap());
@@ -112,12 +113,12 @@ impl Agent {
         self.dir().join("agent.toml")
     }
 
-    /// What its next start reads.
+    /// Writes the config file for the next start.
     pub fn settings(&self, text: &str) {
         fs::write(self.settings_path(), text).unwrap();
     }
 
-    /// Gives its data folder a disk of that size.
+    /// Mounts a tmpfs of the given size on the data directory.
     pub fn limit_data(&mut self, size: &str) {
         let data = self.dir().join("data");
         fs::create_dir(&data).unwrap();
@@ -129,44 +130,46 @@ impl Agent {
         self.mounted = Some(data.to_owned());
     }
 
-    /// Gives its data folder a disk with that file system, for [`Self::cut_power`].
+    /// Mounts a loop device with the given file system on the data directory, as required by
+    /// [`Self::cut_power`].
     pub fn format_data(&mut self, file_system: &str) {
         self.disk = Some(Disk::new(file_system, &self.dir().join("data")));
     }
 
-    /// Starts it in the same folders.
+    /// Starts the agent with its existing directories and waits until it is ready.
     pub fn restart(&mut self) {
         self.spawn();
         until(
-            "the agent answers",
+            "the agent is ready",
             || self.ctl(&["node", "ls"]),
             |output| output.code == 0 && output.stdout.contains("Ready"),
         );
     }
 
-    /// The same for a worker, which does not answer for the cluster.
+    /// Starts the agent and waits for its local API only, since workers do not serve the cluster
+    /// API.
     pub fn restart_worker(&mut self) {
         self.spawn();
-        until("the worker answers", || self.ctl(&["ps"]), |output| output.code == 0);
+        until("the worker responds", || self.ctl(&["ps"]), |output| output.code == 0);
     }
 
-    /// Starts it in the same folders and does not wait.
+    /// Starts the agent with its existing directories, without waiting.
     pub fn spawn_again(&mut self) {
         self.spawn();
     }
 
-    /// What its next start is given, in place of what its last was.
+    /// Replaces the extra flags used from the next start on.
     pub fn set_flags(&mut self, flags: &[&str]) {
         self.flags = flags.iter().map(|&flag| flag.to_owned()).collect();
     }
 
-    /// Variables of its next start.
+    /// Sets the environment variables for the next start.
     pub fn set_environment(&mut self, variables: &[(&str, &str)]) {
         let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
         self.environment = variables.iter().map(owned).collect();
     }
 
-    /// Its next start is of another version: a file in the place of the one that runs.
+    /// Simulates an upgrade: the next start runs a copy of the binary with a new modification time.
     pub fn upgrade(&mut self) {
         let next = self.dir().join("agent");
         if !next.exists() {
@@ -176,16 +179,16 @@ impl Agent {
         self.program = next;
     }
 
-    /// The processes of its proxy.
+    /// Returns the PIDs of the agent's proxy processes.
     #[must_use]
     pub fn proxies(&self) -> Vec<u32> {
         processes("shoal-proxy", &self.dir().to_string_lossy())
     }
 
-    /// The running agent's.
+    /// Returns the PID of the running agent.
     #[must_use]
     pub fn pid(&self) -> u32 {
-        self.process.as_ref().expect("it runs").id()
+        self.process.as_ref().expect("the agent should be running").id()
     }
 
     fn spawn(&mut self) {
@@ -195,7 +198,7 @@ impl Agent {
         self.process = Some(child);
     }
 
-    /// As `kill -9` or `kill` does; waits until it is gone.
+    /// Sends `signal` (such as `-9` or `-TERM`) to the agent and waits for it to exit.
     pub fn end(&mut self, signal: &str) {
         let Some(mut process) = self.process.take() else { return };
         let pid = process.id().to_string();
@@ -203,7 +206,7 @@ impl Agent {
         process.wait().unwrap();
     }
 
-    /// The folder where its users keep their logins at registries.
+    /// Returns the directory where `ctl` stores registry credentials.
     #[must_use]
     pub fn docker_config(&self) -> PathBuf {
         self.dir().join("docker")
@@ -219,7 +222,7 @@ impl Agent {
         let output = Command::new(binary("ctl"))
             .args(["--host", &socket])
             .args(args)
-            // Logins are this agent's users', and none of who runs the tests.
+            // Use per-agent registry credentials, never those of the user running the tests.
             .env("DOCKER_CONFIG", self.docker_config())
             .stdin(Stdio::null())
             .output()
@@ -231,27 +234,27 @@ impl Agent {
         }
     }
 
-    /// A call that must succeed.
+    /// Runs `ctl`, asserts that it succeeds and returns its stdout.
     pub fn must(&self, args: &[&str]) -> String {
         let output = self.ctl(args);
         assert_eq!(output.code, 0, "ctl {args:?}: {output:#?}\n{}", self.log());
         output.stdout
     }
 
-    /// A command that must come to this exit code.
+    /// Runs `ctl` and asserts that it exits with `code`.
     pub fn ends(&self, code: i32, args: &[&str]) -> Output {
         let output = self.ctl(args);
         assert_eq!(output.code, code, "ctl {args:?}: {output:#?}\n{}", self.log());
         output
     }
 
-    /// The example's image.
+    /// Imports the `shoal-hello` example image.
     pub fn import_hello(&self) {
         self.import("shoal-hello", &["--cmd", r#"["/hello","web"]"#], hello_tar);
     }
 
-    /// Imports an archive, or takes the image that another agent of this program has made of it: one that is imported anew
-    /// has a digest of its own.
+    /// Imports an archive as an image. If another agent in this test process already has the image,
+    /// copies it from there, because a second import would produce a different digest.
     fn import(&self, image: &str, options: &[&str], archive: impl FnOnce() -> PathBuf) {
         let mut imported = IMPORTED.lock().unwrap_or_else(PoisonError::into_inner);
         let saved = self.dir().join("image.tar").display().to_string();
@@ -267,7 +270,7 @@ impl Agent {
         imported.insert(image.to_owned(), self.socket());
     }
 
-    /// A small system: busybox with a link for each of its programs.
+    /// Imports a minimal busybox image with a symlink for each applet.
     pub fn import_busybox(&self) {
         self.import("busybox", &["--cmd", "[\"sh\"]"], || {
             let (root, tar) = (self.dir().join("busybox"), self.dir().join("busybox.tar"));
@@ -279,7 +282,7 @@ impl Agent {
         });
     }
 
-    /// A program as Debian has it: one of examples/images.
+    /// Imports one of the images in examples/images, which are built from Debian packages.
     pub fn import_packed(&self, image: &str) {
         let archive = || for_containers(&format!("{image}.tar"));
         self.import(image, &["--entrypoint", r#"["/start"]"#], archive);
@@ -293,7 +296,7 @@ impl Agent {
         path.to_str().unwrap().to_owned()
     }
 
-    /// Tasks of a stack that run: their ids, pids and names.
+    /// Returns the ID, PID and name of each running task in a stack.
     #[must_use]
     pub fn running(&self, stack: &str) -> Vec<(String, u64, String)> {
         let output = self.ctl(&["stack", "ps", stack, "--format", "api"]);
@@ -314,7 +317,7 @@ impl Agent {
         running
     }
 
-    /// What the agent has left on the host: processes, cgroups, network.
+    /// Describes the agent's processes, cgroups and network state on the host, for leak checks.
     #[must_use]
     pub fn traces(&self) -> String {
         let own = self.dir().to_string_lossy().into_owned();
@@ -329,7 +332,7 @@ impl Agent {
         )
     }
 
-    /// A reboot, as far as one can have it: no process and no run folder is left, the rest stays.
+    /// Simulates a reboot: kills all processes, discards the run directory and restarts the agent.
     pub fn reboot(&mut self) {
         self.end("-9");
         self.kill_containers();
@@ -339,15 +342,15 @@ impl Agent {
         self.restart();
     }
 
-    /// A reboot after which the data folder has only what had come to its disk.
+    /// Simulates a power failure: reboots, keeping only the data that had reached the disk.
     pub fn cut_power(&mut self) {
         self.end("-9");
-        let disk = self.disk.take().expect("its data folder has a disk of its own");
+        let disk = self.disk.take().expect("the data directory should be on its own disk");
         self.disk = Some(disk.cut_power(|| self.kill_containers()));
         self.reboot();
     }
 
-    /// The tmpfs for secrets, where an agent that was killed has left it.
+    /// Unmounts the secrets tmpfs if a killed agent left it behind.
     fn unmount_payloads(&self) {
         let payloads = self.dir().join("run/payloads");
         if payloads.exists() {
@@ -355,8 +358,8 @@ impl Agent {
         }
     }
 
-    /// The groups that it has made for its containers, in all hierarchies. Other agents of the host call
-    /// theirs by other folders (`Config::instance`).
+    /// Returns the agent's parent cgroup in every hierarchy. The name is derived from the data
+    /// directory (`Config::instance`), so it is unique to this agent.
     #[must_use]
     pub fn cgroups(&self) -> Vec<PathBuf> {
         let mut hasher = DefaultHasher::new();
@@ -368,20 +371,20 @@ impl Agent {
         roots.map(|root| root.join(&name)).filter(|group| group.exists()).collect()
     }
 
-    /// And with them all that outlives an agent.
+    /// Kills the shims and proxies, which would otherwise outlive the agent.
     fn kill_containers(&self) {
         let own = self.dir().to_string_lossy().into_owned();
         for name in ["shoal-shim", "shoal-proxy"] {
             for pid in processes(name, &own) {
-                // It may have ended by itself.
+                // The process may already have exited.
                 let _ = Command::new("kill").args(["-9", &pid.to_string()]).output();
             }
-            until("none is left", || processes(name, &own), Vec::is_empty);
+            until("all processes have exited", || processes(name, &own), Vec::is_empty);
         }
     }
 }
 
-/// Those of that name whose folder is below that one.
+/// Returns the PIDs of processes called `name` whose command line contains `folder`.
 fn processes(name: &str, folder: &str) -> Vec<u32> {
     let entries = fs::read_dir("/proc").unwrap().flatten();
     let found = entries.filter_map(|entry| {
@@ -398,7 +401,7 @@ impl Drop for Agent {
         if std::thread::panicking() {
             eprintln!("the agent's log:\n{}", self.log());
         }
-        // Containers first by the agent itself, which also takes their cgroups away.
+        // Let the agent remove the containers first, so that it also removes their cgroups.
         for container in self.ctl(&["ps", "-aq", "--no-trunc"]).stdout.lines() {
             let _ = self.ctl(&["rm", "-f", container]);
         }
@@ -413,7 +416,7 @@ impl Drop for Agent {
         self.unmount_payloads();
         for group in self.cgroups() {
             for entry in fs::read_dir(&group).into_iter().flatten().flatten() {
-                // Files go with their folder.
+                // Control files are removed along with their cgroup directory.
                 let _ = fs::remove_dir(entry.path());
             }
             let _ = fs::remove_dir(group);
@@ -425,7 +428,7 @@ impl Drop for Agent {
     }
 }
 
-/// What the agents make their rules with, where that is not their own choice: `SHOAL_TEST_FIREWALL`.
+/// Returns the firewall backend forced by `SHOAL_TEST_FIREWALL`, if set.
 #[must_use]
 pub fn firewall() -> Option<String> {
     std::env::var("SHOAL_TEST_FIREWALL").ok()

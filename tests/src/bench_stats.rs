@@ -1,4 +1,4 @@
-//! Figures, their medians, and the table of them.
+//! Benchmark measurements, statistics and result tables.
 
 use std::time::{Duration, Instant};
 
@@ -8,11 +8,11 @@ pub fn seconds(work: impl FnOnce()) -> f64 {
     started.elapsed().as_secs_f64()
 }
 
-/// Polls closely until it holds; panics after two minutes.
+/// Polls `done` every 10 ms until it returns true. Panics after two minutes.
 pub fn wait(what: &str, mut done: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(120);
     while !done() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for: {what}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
@@ -35,7 +35,7 @@ impl Report {
         Self::beside(runs, "docker")
     }
 
-    /// The same with another name over the peer's figures.
+    /// Creates a report whose comparison column is labeled `peer`.
     pub fn beside(runs: usize, peer: &'static str) -> Self {
         Self { runs, beside: peer, rows: Vec::new() }
     }
@@ -72,7 +72,7 @@ fn median(figures: &[f64]) -> f64 {
     }
 }
 
-/// The figure that this share of them, in percent, does not exceed.
+/// Returns the given percentile of the samples, using the nearest-rank method.
 pub fn percentile(figures: &[f64], percent: usize) -> f64 {
     let mut sorted = figures.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -80,34 +80,34 @@ pub fn percentile(figures: &[f64], percent: usize) -> f64 {
     sorted.get(place).copied().unwrap_or(f64::NAN)
 }
 
-/// Megabytes resident, of these processes together.
+/// Returns the total resident memory of the processes, in MiB.
 pub fn rss_megabytes(pids: &[u32]) -> f64 {
     pids.iter().map(|pid| kilobytes(&format!("/proc/{pid}/status"), &["VmRSS:"])).sum::<f64>()
         / 1024.0
 }
 
-/// Megabytes that a process had at the most while something was done, beyond those before.
+/// Returns the peak growth of a process's resident memory during `work`, in MiB.
 pub fn growth_megabytes(pid: u32, work: impl FnOnce()) -> f64 {
     let status = format!("/proc/{pid}/status");
-    // From now on the most is counted anew (proc_pid_clear_refs(5)).
+    // Reset the peak RSS (proc_pid_clear_refs(5)).
     std::fs::write(format!("/proc/{pid}/clear_refs"), "5").unwrap();
     let before = kilobytes(&status, &["VmRSS:"]);
     work();
     (kilobytes(&status, &["VmHWM:"]) - before) / 1024.0
 }
 
-/// Kilobytes that a process shares with none, on average of these.
+/// Returns the mean private memory of the processes, in KiB.
 pub fn private_kilobytes(pids: &[u32]) -> f64 {
     mean_kilobytes(pids, &["Private_Clean:", "Private_Dirty:"])
 }
 
-/// Kilobytes that processes have written themselves, on average of these: without the pages of their program,
-/// which the agent's copy of it holds in any case.
+/// Returns the mean anonymous memory of the processes, in KiB. This excludes the executable's
+/// pages, which the agent's copy keeps in memory anyway.
 pub fn written_kilobytes(pids: &[u32]) -> f64 {
     mean_kilobytes(pids, &["Anonymous:"])
 }
 
-/// Its own memory, and its part of what it shares.
+/// Returns the mean proportional set size (PSS) of the processes, in KiB.
 pub fn proportional_kilobytes(pids: &[u32]) -> f64 {
     mean_kilobytes(pids, &["Pss:"])
 }
@@ -125,7 +125,7 @@ fn kilobytes(file: &str, names: &[&str]) -> f64 {
         .sum()
 }
 
-/// Processes whose command line holds all of these words.
+/// Returns the PIDs of processes whose command line contains all of `words`.
 pub fn processes(words: &[&str]) -> Vec<u32> {
     let entries = std::fs::read_dir("/proc").unwrap().flatten();
     let found = entries.filter_map(|entry| {

@@ -1,4 +1,4 @@
-//! Builds by an agent's own API, as `ctl build` asks for them.
+//! Runs builds directly through the agent's API, as `ctl build` does.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -16,31 +16,31 @@ use shoal_proto::v1::{BuildContext, BuildDone, BuildRequest, BuildSpec, HeldFile
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-/// What a build has told.
+/// Progress and result reported by a build.
 #[derive(Debug, Default)]
 pub struct Built {
     pub done: Option<BuildDone>,
-    /// Why it came to nothing.
+    /// Error message if the build failed.
     pub error: String,
-    /// How each step has ended, by its name.
+    /// Last reported state of each step, by step name.
     pub steps: BTreeMap<String, State>,
     pub output: String,
     pub warnings: Vec<String>,
 }
 
 impl Built {
-    /// How many steps have ended so.
+    /// Counts the steps in the given state.
     #[must_use]
     pub fn count(&self, state: State) -> usize {
         self.steps.values().filter(|own| **own == state).count()
     }
 
-    /// It must have succeeded.
+    /// Asserts that the build succeeded.
     pub fn must(&self) {
         assert!(self.done.is_some(), "{self:#?}");
     }
 
-    /// Of a build that must succeed.
+    /// Returns the build result. Panics if the build failed.
     #[must_use]
     pub fn done(&self) -> &BuildDone {
         self.done.as_ref().unwrap_or_else(|| panic!("{self:#?}"))
@@ -57,7 +57,8 @@ async fn connect(socket: &Path) -> BuildsClient<Channel> {
     BuildsClient::new(endpoint.connect_with_connector(connector).await.unwrap())
 }
 
-/// Builds a folder, which this process holds open meanwhile. Gives up when `stop` says so of what was told so far.
+/// Builds the `context` directory, keeping it open during the build. Cancels the build once `stop`
+/// returns true for the progress so far.
 pub fn build(
     socket: &Path,
     context: &Path,

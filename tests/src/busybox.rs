@@ -1,10 +1,10 @@
-//! A small system for containers.
+//! A minimal root file system for test containers.
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-/// Writes busybox with a link for each of its programs, and a user "web" beside root.
+/// Creates a rootfs with busybox, a symlink for each applet, and the users "root" and "web".
 pub fn busybox_root(root: &Path) {
     for folder in ["bin", "etc", "root", "tmp"] {
         fs::create_dir_all(root.join(folder)).unwrap();
@@ -12,7 +12,7 @@ pub fn busybox_root(root: &Path) {
     fs::copy("/bin/busybox", root.join("bin/busybox")).unwrap();
     let programs = Command::new("/bin/busybox").arg("--list").output().unwrap();
     for program in String::from_utf8_lossy(&programs.stdout).lines() {
-        // It is in the list itself.
+        // The list includes busybox itself, which already exists.
         let _ = std::os::unix::fs::symlink("busybox", root.join("bin").join(program));
     }
     let passwd = "root:x:0:0:root:/root:/bin/sh\nweb:x:33:33::/tmp:/bin/sh\n";

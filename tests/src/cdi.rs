@@ -1,14 +1,15 @@
-//! Devices by name (Container Device Interface).
+//! Container Device Interface (CDI) fixtures.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A vendor's description where every agent looks for them; gone when it is dropped.
+/// A CDI spec file in the system-wide spec directory, removed on drop.
 #[derive(Debug)]
 pub struct CdiFile(PathBuf);
 
 impl CdiFile {
-    /// `text` is YAML or JSON. Other tests' agents see it too: give it a class of its own.
+    /// Writes `text`, a YAML or JSON spec. Agents in other tests also see it, so use a unique
+    /// device class.
     #[must_use]
     pub fn new(text: &str) -> Self {
         let folder = Path::new("/var/run/cdi");

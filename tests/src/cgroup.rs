@@ -1,15 +1,16 @@
-//! What control groups say of a process, whichever version the host has.
+//! Reads a process's cgroup settings on both cgroup v1 and v2.
 
 use std::fs;
 use std::path::Path;
 
-/// Whether the host has version 2 alone.
+/// Returns whether the host uses only cgroup v2.
 #[must_use]
 pub fn is_v2() -> bool {
     Path::new("/sys/fs/cgroup/cgroup.controllers").exists()
 }
 
-/// Whether the kernel keeps a reservation of memory. With version 1 newer ones take it, and have none.
+/// Returns whether the kernel supports memory reservations. On cgroup v1, newer kernels accept the
+/// setting but ignore it.
 #[must_use]
 pub fn reserves_memory() -> bool {
     const BYTES: &str = "33554432";
@@ -24,7 +25,8 @@ pub fn reserves_memory() -> bool {
     kept.is_ok_and(|kept| kept.trim() == BYTES)
 }
 
-/// A file of the process's group: the one of v1's controller, or v2's.
+/// Reads a control file from the process's cgroup: `v1` if `controller` is mounted as cgroup v1,
+/// otherwise `v2`.
 #[must_use]
 pub fn limit(pid: u64, controller: &str, v1: &str, v2: &str) -> String {
     let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();

@@ -1,6 +1,8 @@
-//! Clients on hosts: a test's program once more, as a process in a host's network, that asks for as long
-//! as it is let. A program that starts such has an ignored test `client_on_a_host`, which does nothing but
-//! call [`run`].
+//! Traffic generators that run on test hosts.
+//!
+//! Each client re-executes the test binary in a host's network namespace and sends requests until
+//! it is stopped. The binary must have an ignored test named `client_on_a_host` that only calls
+//! [`run`].
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,24 +18,24 @@ use serde_json::{Value, json};
 
 use crate::Host;
 
-/// What a client is told: how and where to ask, and where to write what it has seen.
+/// Environment variables that give the client its mode, target and report path.
 const MANNER: &str = "SHOAL_TEST_MANNER";
 const ASKED: &str = "SHOAL_TEST_ASKED";
 const REPORT: &str = "SHOAL_TEST_REPORT";
 
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// How a client asks.
+/// Traffic pattern of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Manner {
-    /// By HTTP, on one connection for as long as that is open.
+    /// HTTP requests that reuse one connection for as long as it stays open.
     Kept,
-    /// By HTTP, each time on a new connection, with a second of patience.
+    /// HTTP requests, each on a new connection, with a 1-second timeout.
     Anew,
-    /// The same with as much patience as people and browsers have.
+    /// HTTP requests, each on a new connection, with a 10-second timeout.
     Patient,
-    /// It reads the lines 1, 2, 3 and so on of one connection, with pauses until it is let go and then
-    /// to the end.
+    /// Reads consecutively numbered lines from one connection: throttled until the client is
+    /// stopped, then at full speed until EOF.
     Lines,
 }
 
@@ -48,42 +50,42 @@ impl Manner {
     }
 }
 
-/// Milliseconds, as clients count them.
+/// Returns the milliseconds since the Unix epoch, the clock used in client reports.
 #[must_use]
 pub fn now() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or_default()
 }
 
-/// A client at work.
+/// A running client process.
 pub struct Client {
     process: Child,
     asked: String,
     report: tempfile::NamedTempFile,
 }
 
-/// What a client has seen.
+/// Results collected by a client.
 #[derive(Debug)]
 pub struct Seen {
-    /// Answers, or lines in their order.
+    /// Number of responses, or of lines received in sequence.
     pub requests: u64,
     pub connections: u64,
-    /// Requests that a server has closed its connection on.
+    /// Number of requests for which the server closed a reused connection without responding.
     pub closed: u64,
     pub failed: Vec<Failure>,
     pub answers: BTreeSet<String>,
 }
 
-/// A request that got no answer.
+/// A failed request.
 #[derive(Debug)]
 pub struct Failure {
-    /// As [`now`] has it.
+    /// Start time of the request, as returned by [`now`].
     pub began: u64,
     pub why: String,
 }
 
 impl Client {
-    /// It asks that address and port, and path.
+    /// Starts a client on `host`. `asked` has the form `ADDRESS:PORT[/PATH]`.
     #[must_use]
     pub fn start(host: &Host, asked: &str, manner: Manner) -> Self {
         let report = tempfile::NamedTempFile::new().unwrap();
@@ -101,11 +103,11 @@ impl Client {
         Self { process, asked: asked.to_owned(), report }
     }
 
-    /// Ends it. It may have had requests that failed.
+    /// Stops the client and returns its report, which may include failures.
     #[must_use]
     pub fn end(mut self) -> Seen {
         drop(self.process.stdin.take());
-        assert!(self.process.wait().unwrap().success(), "the client of {}", self.asked);
+        assert!(self.process.wait().unwrap().success(), "the client for {} failed", self.asked);
         let report: Value = serde_json::from_slice(&fs::read(self.report.path()).unwrap()).unwrap();
         let number = |key: &str| report[key].as_u64().unwrap();
         let list = |key: &str| report[key].as_array().unwrap().iter();
@@ -119,7 +121,7 @@ impl Client {
             answers: list("answers").map(text).collect(),
         };
         println!(
-            "{}: {} requests, {} connections, {} closed without an answer, {} failed",
+            "{}: {} requests, {} connections, {} closed without a response, {} failed",
             self.asked,
             seen.requests,
             seen.connections,
@@ -129,7 +131,7 @@ impl Client {
         seen
     }
 
-    /// The same for one that must have had no request that failed.
+    /// Stops the client, asserts that no request failed and returns its report.
     #[must_use]
     pub fn stop(self) -> Seen {
         let asked = self.asked.clone();
@@ -139,7 +141,7 @@ impl Client {
     }
 }
 
-/// The client's own part; does nothing in a program that no other one has started for it.
+/// Runs the client loop. Does nothing unless this process was spawned as a client.
 pub fn run() {
     let variable = |name: &str| std::env::var(name).ok();
     let (Some(manner), Some(asked), Some(report)) =
@@ -151,7 +153,7 @@ pub fn run() {
     let manner = Manner::ALL.into_iter().find(is_named).unwrap();
     let stop = Arc::new(AtomicBool::new(false));
     let stopped = Arc::clone(&stop);
-    // Whoever has started it ends it by closing its input, also by a panic.
+    // The parent stops the client by closing its stdin, which also happens if the parent panics.
     thread::spawn(move || {
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
         stopped.store(true, Ordering::Relaxed);
@@ -207,10 +209,10 @@ fn requests(asked: &str, manner: Manner, stop: &AtomicBool) -> Seen {
                 seen.answers.insert(body);
                 kept = connection.filter(|_| manner == Manner::Kept);
             }
-            // A server may close what waits for a request at any time, also when one is under way: it is
-            // sent anew, as browsers do (RFC 9112, section 9.3.1).
+            // A server may close an idle connection at any time, even with a request in flight.
+            // Retry as browsers do (RFC 9112, section 9.3.1).
             Ok(None) if is_kept => seen.closed += 1,
-            Ok(None) => failed("closed without an answer".to_owned()),
+            Ok(None) => failed("closed without a response".to_owned()),
             Err(error) => failed(error.to_string()),
         }
         thread::sleep(PAUSE);
@@ -218,8 +220,8 @@ fn requests(asked: &str, manner: Manner, stop: &AtomicBool) -> Seen {
     seen
 }
 
-/// The answer's body, with the connection unless the server closes it; nothing when the server has
-/// closed it without a byte of an answer.
+/// Sends a GET request and returns the response body, plus the connection if it is reusable.
+/// Returns `None` if the server closed the connection without sending any data.
 fn ask(mut connection: Connection, path: &str) -> io::Result<Option<(String, Option<Connection>)>> {
     let mut status = String::new();
     let request = format!("GET /{path} HTTP/1.1\r\nHost: shop\r\n\r\n");
@@ -256,7 +258,7 @@ fn ask(mut connection: Connection, path: &str) -> io::Result<Option<(String, Opt
     Ok(Some((body, (!is_last).then_some(connection))))
 }
 
-/// So many, and a pause.
+/// Number of lines to read between pauses.
 const AT_ONCE: u64 = 8000;
 
 fn lines(asked: &str, stop: &AtomicBool) -> Seen {

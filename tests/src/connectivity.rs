@@ -1,4 +1,4 @@
-//! What runs where on several nodes, and how containers there ask each other.
+//! Helpers for locating tasks in a multi-node cluster and sending requests between containers.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ fn json(agent: &Agent, args: &[&str]) -> Value {
     serde_json::from_str(&agent.must(args)).unwrap()
 }
 
-/// The running tasks of a service: the node's name with the task's name and address.
+/// Maps node names to the name and address of the service's running task on that node.
 #[must_use]
 pub fn running(cluster: &Managers, service: &str) -> BTreeMap<String, (String, String)> {
     let agent = &cluster.managers[0];
@@ -33,34 +33,35 @@ pub fn running(cluster: &Managers, service: &str) -> BTreeMap<String, (String, S
     .collect()
 }
 
-/// A service's address on its first network.
+/// Returns a service's VIP on its first network.
 #[must_use]
 pub fn vip(agent: &Agent, service: &str) -> String {
     let shown = json(agent, &["service", "inspect", "--format", "api", service]);
     shown[0]["vips"][0]["address"].as_str().unwrap().to_owned()
 }
 
-/// Counts the bytes of a file. The static busybox has no names, and so no HTTP client that works.
+/// Returns a shell command that downloads a file and prints its size. Static busybox cannot resolve
+/// names, so its HTTP client is unusable.
 #[must_use]
 pub fn fetch(address: &str, path: &str) -> String {
     format!("{} | wc -c", body(address, path))
 }
 
-/// What a file holds.
+/// Returns a shell command that prints the body of an HTTP response.
 #[must_use]
 pub fn body(address: &str, path: &str) -> String {
-    // A busy machine carries megabytes slowly.
+    // Large transfers are slow on a busy machine.
     let request = request(address, path).replace("timeout 5 ", "timeout 20 ");
     format!("{request} | sed '1,/^.$/d'")
 }
 
-/// A file with the head of the answer.
+/// Returns a shell command that prints an HTTP response, including its headers.
 #[must_use]
 pub fn request(address: &str, path: &str) -> String {
     format!("printf 'GET {path} HTTP/1.0\\r\\n\\r\\n' | timeout 5 nc {address} 80")
 }
 
-/// What an HTTP client on a host gets; none when there is no answer.
+/// Sends an HTTP GET from `host`. Returns the body, or `None` on failure.
 #[must_use]
 pub fn get(host: &Host, url: &str) -> Option<String> {
     let output = host.command("curl").args(["-fsS", "-m", "3", url]).output().unwrap();

@@ -1,4 +1,5 @@
-//! A host: a network namespace with one link, to a namespace that plays the world outside.
+//! Simulated hosts: network namespaces connected by a veth pair to a namespace that acts as the
+//! external network.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
@@ -6,16 +7,17 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::for_containers;
 
-/// The host's address on its link; the outside has the other.
+/// Addresses of the host end and the external end of the veth pair.
 const ADDRESS: &str = "192.0.2.1";
 const OUTSIDE: &str = "192.0.2.2";
 
 static NUMBER: AtomicU32 = AtomicU32::new(0);
 
-/// Gone when dropped, with all that is in it.
+/// A simulated host. Dropping it deletes its network namespace.
 pub struct Host {
     name: String,
-    /// A namespace of its own to play the outside; those on a switch share the switch's.
+    /// Name of the external namespace. `None` for hosts on a switch, which share the switch's
+    /// namespace.
     outside: Option<String>,
     address: String,
 }
@@ -53,25 +55,26 @@ impl Host {
         host
     }
 
-    /// Where others on its link find it.
+    /// Returns the host's IPv4 address.
     #[must_use]
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// Its network namespace.
+    /// Returns the path of the host's network namespace.
     #[must_use]
     pub fn namespace(&self) -> PathBuf {
         format!("/run/netns/{}", self.name).into()
     }
 
-    /// Tells the neighbours that the address is this host's now, as hosts do when they start.
+    /// Sends gratuitous ARP for the host's address, as a booting host does.
     pub fn announce(&self) {
         let args = ["arping", "-U", "-c", "2", "-w", "2", "-I", "up0", &self.address];
         let _ = self.command("busybox").args(args).output();
     }
 
-    /// A command on the host. Only the network is another one: cgroups stay in sight.
+    /// Creates a command that runs on the host. It enters only the network namespace, so cgroups
+    /// remain visible.
     #[must_use]
     pub fn command(&self, program: &str) -> Command {
         let mut command = Command::new("nsenter");
@@ -87,7 +90,8 @@ impl Host {
         Started(command.stderr(Stdio::null()).spawn().unwrap())
     }
 
-    /// Starts a program outside, which answers there at an address that is not on the host's link.
+    /// Starts a process in the external namespace, reachable at an `address` outside the host's
+    /// subnet.
     #[must_use]
     pub fn start_beyond(&self, address: &str, program: &str, args: &[&str]) -> Started {
         let address = format!("{address}/32");
@@ -99,23 +103,24 @@ impl Host {
         Started(command.stderr(Stdio::null()).spawn().unwrap())
     }
 
-    /// A command outside.
+    /// Creates a command that runs in the external namespace.
     #[must_use]
     pub fn command_outside(&self, program: &str) -> Command {
-        let outside = self.outside.as_ref().expect("it has a world of its own");
+        let outside = self.outside.as_ref().expect("the host should have its own external namespace");
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/run/netns/{outside}")).arg(program);
         command
     }
 
-    /// What a command on the host prints.
+    /// Runs a command on the host and returns its stdout.
     #[must_use]
     pub fn run(&self, program: &str, args: &[&str]) -> String {
         let output = self.command(program).args(args).stdin(Stdio::null()).output().unwrap();
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// What an HTTP client outside gets from the host; none when there is no answer.
+    /// Sends an HTTP GET to the host from the external namespace. Returns the body, or `None` on
+    /// failure.
     #[must_use]
     pub fn get_from_outside(&self, port: u16, path: &str) -> Option<String> {
         let url = format!("http://{ADDRESS}:{port}{path}");
@@ -124,7 +129,8 @@ impl Host {
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// The same from the host's loopback.
+    /// Sends an HTTP GET over the host's loopback interface. Returns the body, or `None` on
+    /// failure.
     #[must_use]
     pub fn get_from_loopback(&self, port: u16, path: &str) -> Option<String> {
         let url = format!("http://127.0.0.1:{port}{path}");
@@ -133,8 +139,8 @@ impl Host {
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// Gives it an IPv6 address as well, with the same number; its switch and the others on it are of
-    /// the same link.
+    /// Adds and returns an IPv6 address with the same host number as the IPv4 address. All hosts on
+    /// a switch share the subnet.
     pub fn add_ipv6(&self) -> String {
         let number = self.address.rsplit('.').next().unwrap();
         let address = format!("fd00:db8::{number}");
@@ -143,7 +149,7 @@ impl Host {
         address
     }
 
-    /// What the network of the host looks like: devices, rules, forwarding.
+    /// Lists the host's interfaces, nftables tables and Shoal iptables rules, for leak checks.
     #[must_use]
     pub fn traces(&self) -> String {
         let devices = self.run("ip", &["-br", "link"]);
@@ -164,7 +170,8 @@ impl Default for Host {
 
 impl Drop for Host {
     fn drop(&mut self) {
-        // The kernel takes a namespace apart some time later; a host of that place may come at once.
+        // The kernel tears down namespaces asynchronously. Delete the interface now so that a new
+        // host can reuse the switch port.
         run("ip", &["-n", &self.name, "link", "delete", "up0"]);
         for name in [Some(&self.name), self.outside.as_ref()].into_iter().flatten() {
             run("ip", &["netns", "delete", name]);
@@ -172,7 +179,7 @@ impl Drop for Host {
     }
 }
 
-/// A program on a host.
+/// A background process on a host, killed on drop.
 pub struct Started(Child);
 
 impl Drop for Started {
@@ -182,7 +189,7 @@ impl Drop for Started {
     }
 }
 
-/// A virtual switch that hosts are plugged into, and whose cables can be pulled.
+/// A virtual switch that connects hosts and can simulate link failures.
 pub struct Switch {
     name: String,
 }
@@ -200,7 +207,7 @@ impl Switch {
         switch
     }
 
-    /// A host on it, with the address 192.0.2.(10 + number).
+    /// Creates a host on this switch with the address 192.0.2.(10 + number).
     #[must_use]
     pub fn host(&self, number: u8) -> Host {
         let name = format!("{}-{number}", self.name);
@@ -217,7 +224,7 @@ impl Switch {
         must("ip", &["-n", &name, "link", "set", "up0", "up"]);
         must("ip", &["-n", &name, "route", "add", "default", "via", OUTSIDE]);
         let host = Host { name, outside: None, address };
-        // As Ubuntu has it: who sends is looked at, and may come by any device that there is one for.
+        // Use loose reverse path filtering, as Ubuntu does.
         let _ = host.run("sysctl", &["-qw", "net.ipv4.conf.all.rp_filter=2"]);
         host
     }
@@ -226,7 +233,8 @@ impl Switch {
         format!("port{number}")
     }
 
-    /// Gives a host a card that makes wrong checksums for wrapped packets, until the handle is dropped.
+    /// Simulates a NIC that computes wrong checksums for encapsulated packets, until the handle is
+    /// dropped.
     #[must_use]
     pub fn bad_card(&self, host: &Host, number: u8) -> Started {
         let port = Self::port(number);
@@ -237,7 +245,7 @@ impl Switch {
         {
             must("ip", &[&["-n", &self.name, "link", "set"][..], end].concat());
         }
-        // It takes packets one by one.
+        // The simulated NIC handles single packets only, so disable GSO.
         let _ =
             host.run("ip", &["link", "set", "up0", "gso_max_segs", "1", "gso_max_size", "2000"]);
         let mut command = Command::new("nsenter");
@@ -245,7 +253,7 @@ impl Switch {
         Started(command.args(["card", &port]).stdin(Stdio::null()).spawn().unwrap())
     }
 
-    /// Loses packets between these two hosts that are longer than that, without a word.
+    /// Silently drops packets larger than `longest` bytes between two hosts (an MTU black hole).
     pub fn narrow(&self, hosts: [u8; 2], longest: u32) {
         let [one, other] = hosts.map(|number| format!("192.0.2.{}", 10 + number));
         let both = format!("{{ {one}, {other} }}");
@@ -255,7 +263,7 @@ impl Switch {
         must("ip", &["netns", "exec", &self.name, "nft", &table]);
     }
 
-    /// Pulls a host's cable, or plugs it in again.
+    /// Connects or disconnects a host's switch port.
     pub fn plug(&self, number: u8, plugged: bool) {
         let state = if plugged { "up" } else { "down" };
         must("ip", &["-n", &self.name, "link", "set", &Self::port(number), state]);

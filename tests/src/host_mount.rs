@@ -1,9 +1,9 @@
-//! Mounts that tests make on the host.
+//! Cleanup of host mounts created by tests.
 
 use std::path::PathBuf;
 use std::process::Command;
 
-/// What is mounted there is taken away when this is dropped.
+/// A guard that unmounts the path on drop.
 #[derive(Debug)]
 pub struct Mounted(pub PathBuf);
 

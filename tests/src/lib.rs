@@ -1,5 +1,5 @@
-//! Real agents, each on a host of its own: a network namespace with a link to the outside, and
-//! folders of its own. Everything that a test makes is taken away when it ends, however it ends.
+//! Integration test harness. Runs real agents, each with its own network namespace and directories.
+//! All resources are cleaned up when a test finishes, even if it panics.
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)] // tests
 
@@ -36,7 +36,8 @@ pub use wait::{patience, until};
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Why the tests can't run here, if they can't; with `SHOAL_REQUIRE_PRIVILEGED` set, that fails.
+/// Returns true and prints the reason if privileged tests cannot run here. Panics instead if
+/// `SHOAL_REQUIRE_PRIVILEGED` is set.
 #[must_use]
 pub fn skip() -> bool {
     let root = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -50,23 +51,25 @@ pub fn skip() -> bool {
             .map(|path| format!("{} (run them with \"make test\")", path.display()))
     };
     let Some(lack) = lack else { return false };
-    assert!(std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(), "it lacks {lack}");
-    eprintln!("SKIPPED: it lacks {lack}");
+    assert!(std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(), "the tests require {lack}");
+    eprintln!("SKIPPED: the tests require {lack}");
     true
 }
 
-/// Whether one of these images of examples/images is not there; with `SHOAL_REQUIRE_PRIVILEGED` set, that fails.
+/// Returns true if any of the given images from examples/images has not been built. Panics instead
+/// if `SHOAL_REQUIRE_PRIVILEGED` is set.
 #[must_use]
 pub fn lacks_packed<'a>(images: impl IntoIterator<Item = &'a str>) -> bool {
     let mut paths = images.into_iter().map(|image| for_containers(&format!("{image}.tar")));
     let Some(lack) = paths.find(|path| !path.exists()) else { return false };
-    let lack = format!("it lacks {} (run it with \"make test\")", lack.display());
+    let lack = format!("the test requires {} (run it with \"make test\")", lack.display());
     assert!(std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(), "{lack}");
     eprintln!("SKIPPED: {lack}");
     true
 }
 
-/// The tests of one program take turns: two cores serve one cluster at a time.
+/// Acquires the lock that serializes the tests in one binary. Two cores can only run one cluster at
+/// a time.
 pub fn turn() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
     TURN.lock().unwrap_or_else(PoisonError::into_inner)
@@ -76,7 +79,7 @@ fn project() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
-/// A program as it was built; benchmarks set `SHOAL_PROFILE` to `release`.
+/// Returns the path of a built binary. Benchmarks set `SHOAL_PROFILE` to `release`.
 #[must_use]
 pub fn binary(name: &str) -> PathBuf {
     let profile = std::env::var("SHOAL_PROFILE").unwrap_or_else(|_| "debug".to_owned());
@@ -88,7 +91,7 @@ pub fn hello_tar() -> PathBuf {
     for_containers("hello.tar")
 }
 
-/// What the tests' containers are made of, as scripts/test.sh builds it.
+/// Returns the path of a test image or helper binary built by scripts/test.sh.
 #[must_use]
 pub fn for_containers(name: &str) -> PathBuf {
     project().join("target/test-images").join(name)

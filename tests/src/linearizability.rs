@@ -1,14 +1,13 @@
-//! What clients did to a register and saw of it, and whether one register, with one operation after
-//! the other, could have given them that (linearizability; Herlihy, Wing 1990).
+//! Checks a history of register reads and writes for linearizability (Herlihy, Wing 1990).
 //!
-//! Each write has a value of its own, so that it is known whose value a read has seen. Then it is
-//! enough to look at the operations of each value together (Gibbons, Korach 1997): a value must be
-//! written before it is read, and the times in which values must have been there can't overlap.
+//! Every write uses a unique value, so each read maps to one write. It then suffices to group
+//! operations by value (Gibbons, Korach 1997): a value must be written before it is read, and the
+//! intervals in which the register must have held different values cannot overlap.
 
 use std::collections::BTreeMap;
 
-/// One operation, with the times of its call and its answer. A write without an answer may have
-/// been done at any time after its call, or never.
+/// A read or write with its invocation and response times. A write without a response may take
+/// effect at any time after its invocation, or never.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation {
     pub is_write: bool,
@@ -22,22 +21,23 @@ pub const INITIAL: u64 = 0;
 
 struct Value {
     written: Option<(u64, u64)>,
-    /// The earliest answer and the latest call of all its operations.
+    /// Earliest response and latest invocation among the operations on this value.
     first_answer: u64,
     last_call: u64,
     reads: usize,
 }
 
-/// Why the history could not have happened to one register; nothing when it could.
+/// Checks that `history` is linearizable.
 ///
 /// # Errors
-/// The two operations, or values, that contradict each other.
+///
+/// Returns a description of the conflicting operations or values.
 pub fn check(history: &[Operation]) -> Result<(), String> {
     let mut values: BTreeMap<u64, Value> = BTreeMap::new();
     let initial = Value { written: Some((0, 0)), first_answer: 0, last_call: 0, reads: 0 };
     values.insert(INITIAL, initial);
     for operation in history {
-        // A read that was not answered has seen nothing.
+        // A read without a response observed no value.
         let answered = match operation.answered {
             Some(answered) => answered,
             None if operation.is_write => u64::MAX,
@@ -65,12 +65,12 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
             return Err(format!("{value} was read before it was written"));
         }
     }
-    // A write that nobody has seen and that may not have been done says nothing.
+    // Ignore writes that were neither acknowledged nor read: they may not have taken effect.
     values.retain(|_, seen| {
         seen.reads > 0 || seen.written.is_some_and(|(_, answered)| answered != u64::MAX)
     });
-    // When a value has an operation that began after another of it had ended, it was there all the
-    // time between the two.
+    // If one operation on a value started after another had completed, the register held that value
+    // for the whole interval between them.
     let mut zones: Vec<(u64, u64, u64)> = values
         .iter()
         .filter(|(_, seen)| seen.first_answer < seen.last_call)
@@ -79,15 +79,15 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
     zones.sort_unstable();
     for pair in zones.windows(2) {
         if pair[1].0 < pair[0].1 {
-            return Err(format!("{} and {} were there at the same time", pair[0].2, pair[1].2));
+            return Err(format!("the register held {} and {} at the same time", pair[0].2, pair[1].2));
         }
     }
-    // The others have one moment, and it can't be inside another's time.
+    // Each remaining value needs a single instant outside every other value's interval.
     for (value, seen) in values.iter().filter(|(_, seen)| seen.first_answer >= seen.last_call) {
         let (begin, end) = (seen.last_call, seen.first_answer);
         let around = zones.iter().find(|(from, to, _)| *from < begin && end < *to);
         if let Some((_, _, other)) = around {
-            return Err(format!("{value} was there while {other} was"));
+            return Err(format!("the register held {value} during the interval of {other}"));
         }
     }
     Ok(())
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn one_after_the_other_is_fine_and_so_are_overlaps_that_can_be_put_in_order() {
+    fn accepts_linearizable_histories() {
         for history in [
             vec![write(1, 1, 2), read(1, 3, 4), write(2, 5, 6), read(2, 7, 8)],
             vec![write(1, 1, 10), write(2, 1, 10), read(2, 2, 3), read(1, 4, 5)],
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_writes_old_reads_and_values_from_nowhere_are_found() {
+    fn rejects_lost_writes_stale_reads_and_unwritten_values() {
         for history in [
             vec![write(1, 1, 2), read(0, 3, 4)],
             vec![write(1, 1, 2), write(2, 3, 4), read(1, 5, 6)],

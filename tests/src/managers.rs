@@ -1,4 +1,4 @@
-//! Several managers on a switch, and workers.
+//! A multi-node test cluster on a virtual switch.
 
 use std::collections::BTreeMap;
 
@@ -6,15 +6,15 @@ use serde_json::Value;
 
 use crate::{Agent, Switch, until};
 
-/// Managers `m1`, `m2`, … and workers `w1`, `w2`, …; manager N is host N of the switch, the workers
-/// follow.
+/// A cluster of managers `m1`, `m2`, … and workers `w1`, `w2`, …. Manager N is host N on the
+/// switch; workers use the following host numbers.
 pub struct Managers {
     pub switch: Switch,
     pub managers: Vec<Agent>,
     pub workers: Vec<Agent>,
 }
 
-/// What `ctl node ls` says of a node: its state, and its part among the managers.
+/// A node's state and manager status as listed by `ctl node ls`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listed {
     pub state: String,
@@ -22,13 +22,14 @@ pub struct Listed {
 }
 
 impl Managers {
-    /// All have joined, and all managers have a say. Each has the busybox image.
+    /// Starts a cluster and waits until all nodes have joined and all managers are voters. Every
+    /// node has the busybox image.
     #[must_use]
     pub fn start(managers: u8, workers: u8) -> Self {
         Self::start_with(managers, workers, &[])
     }
 
-    /// The same with further flags for each agent.
+    /// Starts a cluster like [`Self::start`], passing extra flags to every agent.
     #[must_use]
     pub fn start_with(managers: u8, workers: u8, flags: &[&str]) -> Self {
         let switch = Switch::new();
@@ -53,13 +54,13 @@ impl Managers {
         cluster
     }
 
-    /// The managers, then the workers.
+    /// Returns all agents, managers first.
     #[must_use]
     pub fn agents(&self) -> Vec<&Agent> {
         self.managers.iter().chain(&self.workers).collect()
     }
 
-    /// A host that is to join with that role, not started yet.
+    /// Prepares an agent that will join with the given role, without starting it.
     #[must_use]
     pub fn joining(&self, host: u8, name: &str, role: &str, flags: &[&str]) -> Agent {
         let token = self.managers[0].must(&["cluster", "join-token", role, "-q"]);
@@ -68,11 +69,11 @@ impl Managers {
         Agent::on(self.switch.host(host), &[&join[..], flags].concat())
     }
 
-    /// All nodes are ready and all managers have a say.
+    /// Waits until all nodes are ready and all managers are voters.
     pub fn until_whole(&self) {
         let (managers, workers) = (self.managers.len(), self.workers.len());
         until(
-            "all nodes are there",
+            "all nodes are ready",
             || self.nodes(&self.managers[0]),
             |nodes| {
                 let count = |what: &dyn Fn(&Listed) -> bool| {
@@ -86,7 +87,7 @@ impl Managers {
         );
     }
 
-    /// What a manager says of the nodes; nothing when it says nothing.
+    /// Lists the nodes as seen by `asked`. Returns an empty map if the request fails.
     #[must_use]
     pub fn nodes(&self, asked: &Agent) -> BTreeMap<String, Listed> {
         let text = asked.ctl(&["node", "ls", "--format", "api"]).stdout;
@@ -110,7 +111,7 @@ impl Managers {
             .collect()
     }
 
-    /// Which manager leads, from 0, as that one says.
+    /// Returns the zero-based index of the leader as seen by `asked`.
     #[must_use]
     pub fn leader(&self, asked: &Agent) -> Option<usize> {
         let nodes = self.nodes(asked);
@@ -118,7 +119,7 @@ impl Managers {
         name.strip_prefix('m')?.parse::<usize>().ok().map(|number| number - 1)
     }
 
-    /// Deploys replicas of a busybox that sleeps.
+    /// Deploys a replicated busybox service that sleeps.
     pub fn deploy(&self, asked: &Agent, replicas: u32) {
         let text = format!(
             "services:\n  web:\n    image: busybox\n    command: sleep 1000\n    \
@@ -128,7 +129,7 @@ impl Managers {
         asked.must(&["stack", "deploy", "-f", &file, "app", "--timeout", "60s"]);
     }
 
-    /// Running tasks on each node, by name, as a manager says.
+    /// Counts the running tasks of the `app` stack per node name, as seen by `asked`.
     #[must_use]
     pub fn places(&self, asked: &Agent) -> BTreeMap<String, usize> {
         let json = |args: &[&str]| -> Value {

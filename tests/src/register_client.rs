@@ -1,5 +1,5 @@
-//! Clients that write to a label of a node and read it, each through a manager of its own, for as
-//! long as they are let; what they did is a history.
+//! Concurrent clients that write and read a node label, each through its own manager, and record a
+//! history for linearizability checks.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,21 +16,21 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use crate::linearizability::{INITIAL, Operation};
 
 const LABEL: &str = "register";
-/// A client that is not answered goes on with something else.
+/// Time after which a client abandons a request and continues.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// The clients.
+/// Handle to the running clients.
 pub struct Writers {
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
     history: Arc<Mutex<Vec<Operation>>>,
-    /// Microseconds since the start at which each write was acknowledged.
+    /// Acknowledgement time of each write, in microseconds since the start.
     pub acknowledged: Arc<Mutex<Vec<u64>>>,
     pub start: Instant,
 }
 
 impl Writers {
-    /// One client for each of these agents' sockets, on that node's label.
+    /// Starts one client per agent socket. All clients use the same label on `node`.
     #[must_use]
     pub fn start(sockets: Vec<PathBuf>, node: &str) -> Self {
         let writers = Self {
@@ -62,7 +62,7 @@ impl Writers {
         Self { threads, ..writers }
     }
 
-    /// What they did until now; they stop.
+    /// Stops the clients and returns their operation history.
     #[must_use]
     pub fn stop(self) -> Vec<Operation> {
         self.stop.store(true, Ordering::Relaxed);
@@ -72,14 +72,14 @@ impl Writers {
         std::mem::take(&mut self.history.lock().unwrap())
     }
 
-    /// Writes that have been acknowledged.
+    /// Returns the number of acknowledged writes.
     #[must_use]
     pub fn count(&self) -> usize {
         self.acknowledged.lock().unwrap().len()
     }
 }
 
-/// The longest time between two acknowledged writes, in seconds.
+/// Returns the longest time between two acknowledged writes, in seconds.
 #[must_use]
 pub fn longest_gap(history: &[Operation]) -> f64 {
     let writes = history.iter().filter(|operation| operation.is_write);
@@ -89,7 +89,7 @@ pub fn longest_gap(history: &[Operation]) -> f64 {
     gaps.max().unwrap_or(0) as f64 / 1e6
 }
 
-/// A channel to an agent's socket.
+/// Connects a control client to an agent's socket.
 pub async fn connect(socket: &Path) -> Option<ControlClient<Channel>> {
     let socket = socket.to_owned();
     let connector = tower::service_fn(move |_: Uri| {

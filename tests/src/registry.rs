@@ -1,5 +1,5 @@
-//! A real registry (Debian's docker-registry) on the loopback of a host, and images written
-//! straight into its folder (the layout of the distribution registry's file system storage).
+//! Runs a real registry (Debian's docker-registry) on a test host. Images are written directly into
+//! its storage directory, in the layout of distribution's filesystem driver.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 use crate::{Host, until};
 
 const ADDRESS: &str = "127.0.0.1:5998";
-/// `pass`, by bcrypt, as the registry wants it.
+/// The bcrypt hash of the password `pass`.
 const PASSWORD: &str = "$2b$05$abcdefghijklmnopqrstuuZFBUbfXoM8LFiPx8LYlO/sXZB/Cwk3K";
 
-/// Ends when dropped, with its images.
+/// A test registry. Dropping it stops the server and deletes its images.
 pub struct Registry {
     dir: tempfile::TempDir,
     children: Vec<Child>,
@@ -25,32 +25,32 @@ struct Blob {
 }
 
 impl Registry {
-    /// Whether one is installed.
+    /// Returns whether docker-registry is installed.
     #[must_use]
     pub fn is_installed() -> bool {
         Path::new("/usr/bin/docker-registry").exists()
     }
 
-    /// A folder without a registry on it yet.
+    /// Creates the storage directory without starting a server.
     #[must_use]
     pub fn new() -> Self {
         let dir = tempfile::Builder::new().prefix("shoal-registry-").tempdir().unwrap();
         Self { dir, children: Vec::new() }
     }
 
-    /// Serves the folder at [`Self::address`] on this host, over plain HTTP.
+    /// Starts a plain HTTP server at [`Self::address`] on `host`.
     pub fn serve(&mut self, host: &Host) {
         self.start(host, ADDRESS, "", "http");
     }
 
-    /// The same for others on the host's link; returns where they find it.
+    /// Starts a plain HTTP server that other hosts can reach and returns its address.
     pub fn serve_others(&mut self, host: &Host) -> String {
         let address = format!("{}:5998", host.address());
         self.start(host, &address, "", "http");
         address
     }
 
-    /// The same for `ann` alone, whose password is `pass`.
+    /// Starts a server that requires the user `ann` with the password `pass`.
     pub fn serve_ann(&mut self, host: &Host) {
         let users = self.dir.path().join("users");
         fs::write(&users, format!("ann:{PASSWORD}\n")).unwrap();
@@ -58,7 +58,7 @@ impl Registry {
         self.start(host, ADDRESS, &auth, "http");
     }
 
-    /// The same over TLS; returns the file of the authority that signed its certificate.
+    /// Starts a TLS server and returns the path of its CA certificate.
     pub fn serve_tls(&mut self, host: &Host) -> PathBuf {
         let path = |name: &str| self.dir.path().join(name).display().to_string();
         let script = format!(
@@ -97,13 +97,13 @@ impl Registry {
         self.children.push(child);
         let url = format!("{scheme}://{address}/v2/");
         until(
-            "the registry answers",
+            "the registry responds",
             || host.run("curl", &["-sSk", &url]),
             |text| !text.is_empty(),
         );
     }
 
-    /// It answers nobody meanwhile.
+    /// Suspends or resumes the server processes.
     pub fn pause(&self, is_paused: bool) {
         for child in &self.children {
             let signal = if is_paused { "-STOP" } else { "-CONT" };
@@ -117,7 +117,7 @@ impl Registry {
         }
     }
 
-    /// As a power cut does.
+    /// Kills the server processes without a graceful shutdown.
     pub fn stop(&mut self) {
         for mut child in self.children.drain(..) {
             let _ = child.kill();
@@ -134,14 +134,14 @@ impl Registry {
         ADDRESS
     }
 
-    /// A folder for files on their way into the registry.
+    /// Returns a directory for staging files before they are added to the registry.
     #[must_use]
     pub fn scratch(&self) -> &Path {
         self.dir.path()
     }
 
-    /// Makes an image of tar archives, which are compressed and moved into the registry. `config`
-    /// is what Docker calls so: Cmd, Env, Healthcheck. Returns the manifest's digest.
+    /// Creates an image from tar archives, which are compressed and moved into the registry.
+    /// `config` is the image's runtime config (Cmd, Env, Healthcheck). Returns the manifest digest.
     #[must_use]
     pub fn put(&self, name: &str, tag: &str, layers: &[PathBuf], config: &Value) -> String {
         let store = self.data().join("docker/registry/v2");
@@ -154,7 +154,7 @@ impl Registry {
             let kind = "application/vnd.docker.image.rootfs.diff.tar.gzip";
             (diff_id, json!({"mediaType": kind, "digest": blob.digest, "size": blob.size}))
         };
-        // Large ones take their time.
+        // Compress in parallel, because large layers are slow.
         let (diff_ids, blobs): (Vec<String>, Vec<Value>) = std::thread::scope(|scope| {
             let packing: Vec<_> = layers.iter().map(|one| scope.spawn(move || pack(one))).collect();
             packing.into_iter().map(|packed| packed.join().unwrap()).unzip()
@@ -194,14 +194,14 @@ impl Registry {
         manifest.digest
     }
 
-    /// The file of a blob, for damaging it.
+    /// Returns the path of a blob, so that tests can corrupt it.
     #[must_use]
     pub fn blob(&self, digest: &str) -> PathBuf {
         let hex = digest.trim_start_matches("sha256:");
         self.data().join("docker/registry/v2/blobs/sha256").join(&hex[..2]).join(hex).join("data")
     }
 
-    /// What a manifest says, as JSON.
+    /// Reads a manifest as JSON.
     #[must_use]
     pub fn manifest(&self, digest: &str) -> Value {
         serde_json::from_slice(&fs::read(self.blob(digest)).unwrap()).unwrap()

@@ -37,21 +37,21 @@ use shoal_core::store::{Changes, Store};
 use shoal_proto::NodeId;
 use shoal_proto::v1::{AgentMessage, ManagerMessage, StackSpec, agent_message};
 
-/// Virtual time since the beginning.
+/// Virtual time since the start of the simulation.
 pub type Time = Duration;
-/// A host's number, from 1. The first ones have managers.
+/// Host number, starting at 1. The lowest-numbered hosts run managers.
 pub type HostId = u64;
 
-/// How long everything goes wrong.
+/// Duration of the fault injection phase.
 const TROUBLE: Time = Duration::from_secs(40);
-/// How long it may take then until all is at rest.
+/// Time allowed for the cluster to converge after fault injection stops.
 const HEALING: Time = Duration::from_secs(120);
-/// Entries between two snapshots: few, so that there are many.
+/// Log entries between snapshots. Kept low to exercise snapshots often.
 const SNAPSHOT_EVERY: u64 = 60;
 const TICK: Time = Duration::from_millis(50);
 const AGENT_TICK: Time = Duration::from_millis(100);
 
-/// The same numbers for the same seed.
+/// A deterministic pseudorandom number generator.
 #[derive(Debug, Clone)]
 pub struct Rng(u64);
 
@@ -82,36 +82,36 @@ impl Rng {
     }
 }
 
-/// What happens at a time.
+/// An event scheduled at a virtual time.
 #[derive(Debug)]
 enum Event {
-    /// Raft's clock on a host.
+    /// A Raft tick on a host.
     Tick(HostId),
     /// A raft message arrives.
     Raft { to: HostId, bytes: Vec<u8>, snapshot_of: Option<(HostId, u64)> },
-    /// A message of a session arrives at its manager.
+    /// A session message arrives at the manager.
     Up { session: u64, message: Box<AgentMessage> },
-    /// A message of a session arrives at its agent.
+    /// A session message arrives at the agent.
     Down { session: u64, message: ManagerMessage },
-    /// An agent looks at its tasks and its session.
+    /// An agent advances its tasks and maintains its session.
     Agent(HostId),
-    /// Something goes wrong, or stops to.
+    /// A fault is injected or healed.
     Fault,
-    /// The client does something.
+    /// The client performs a random operation.
     Client,
 }
 
-/// A stream between an agent and a manager: in order, until one end gives it up.
+/// An ordered stream between an agent and a manager, open until either side drops it.
 #[derive(Debug)]
 struct Session {
     agent: HostId,
     manager: HostId,
-    /// Nothing may arrive before what was sent before it.
+    /// Delivery time of the last message to the manager, used to preserve ordering.
     last_up: Time,
     last_down: Time,
 }
 
-/// Everything that can be.
+/// The simulated environment: clock, event queue, network and sessions.
 struct World {
     rng: Rng,
     now: Time,
@@ -120,15 +120,16 @@ struct World {
     number: u64,
     network: Network,
     sessions: BTreeMap<u64, Session>,
-    /// How far each host's clock is off.
+    /// Clock skew of each host in milliseconds.
     skew: BTreeMap<HostId, i64>,
-    /// Where each member of the raft group is.
+    /// Host of each Raft member, by Raft ID.
     hosts_of_members: BTreeMap<u64, HostId>,
-    /// Measures what the managers tell their agents, who hear of their tasks alone then.
+    /// Measures traffic from managers to agents. When set, agents receive only their tasks.
     meter: Option<Meter>,
-    /// How long a session takes for a message; what is new meanwhile goes with the next one.
+    /// Time that a session takes to send a message. Changes in between are batched into the next
+    /// message.
     session_pause: Time,
-    /// Some that nodes were given: for those who say something of others' tasks.
+    /// Sample of assigned task IDs, used to forge status reports for other nodes' tasks.
     known_tasks: Vec<String>,
 }
 
@@ -143,7 +144,7 @@ impl World {
         self.at(self.now + delay, event);
     }
 
-    /// What a host's clock shows.
+    /// Returns the wall-clock time of `host`, including its skew.
     fn clock(&self, host: HostId) -> SystemTime {
         let skew = self.skew.get(&host).copied().unwrap_or(0);
         let base = SystemTime::UNIX_EPOCH + Duration::from_secs(1_700_000_000) + self.now;
@@ -157,7 +158,7 @@ impl World {
         let Some(session) = self.sessions.get(&id) else { return };
         let (from, to, last) = (session.agent, session.manager, session.last_up);
         let Some(delay) = self.network.stream(&mut self.rng, from, to) else {
-            // What is lost of a stream breaks it.
+            // A lost message breaks the stream.
             self.sessions.remove(&id);
             return;
         };
@@ -172,7 +173,7 @@ impl World {
         let Some(session) = self.sessions.get(&id) else { return };
         let (from, to, last) = (session.manager, session.agent, session.last_down);
         let Some(delay) = self.network.stream(&mut self.rng, from, to) else {
-            // What is lost of a stream breaks it.
+            // A lost message breaks the stream.
             self.sessions.remove(&id);
             return;
         };
@@ -184,23 +185,23 @@ impl World {
     }
 }
 
-/// The node on a host.
+/// Returns the ID of the node on `host`.
 fn node_id(host: HostId) -> NodeId {
     NodeId::from_bits(u128::from(host))
 }
 
-/// One run.
+/// State of one simulation run.
 struct Sim {
     world: World,
     managers: BTreeMap<HostId, Manager>,
     agents: BTreeMap<HostId, Agent>,
     client: Client,
     checks: Checks,
-    /// Work of this process for the managers.
+    /// Real time spent handling manager events.
     manager_work: Duration,
 }
 
-/// Runs one seed. Panics when something does not hold that must.
+/// Runs the simulation for one seed. Panics if an invariant is violated.
 pub fn run(seed: u64) {
     Sim::new(seed).run();
 }
@@ -259,7 +260,7 @@ impl Sim {
         sim
     }
 
-    /// So many managers and agents, and nothing goes wrong.
+    /// Creates a fault-free simulation with the given numbers of managers and agents.
     fn large(managers: u64, agents: u64) -> Self {
         let mut sim = Self::of(Rng(1), managers, agents - managers, 10_000);
         sim.checks.off = true;
@@ -268,7 +269,7 @@ impl Sim {
             agent.stop_failing();
         }
         let all: Vec<HostId> = sim.agents.keys().copied().collect();
-        // The first is there when its cluster is.
+        // Bootstrapping the cluster creates the first node.
         let hosts = &all[1..];
         while sim.leader_store().is_none_or(|store| store.cluster().is_none()) {
             sim.next();
@@ -284,7 +285,7 @@ impl Sim {
         sim
     }
 
-    /// What the leader has; none when nobody leads.
+    /// Returns the leader's store, or `None` if there is no leader.
     fn leader_store(&self) -> Option<Store> {
         let leader = self.managers.values().find(|manager| manager.is_leader())?;
         leader.published().map(|published| published.store())
@@ -301,7 +302,7 @@ impl Sim {
         leader.propose(0, changes.into_vec());
     }
 
-    /// What comes next, without a look at what it has done.
+    /// Processes the next event without checking invariants.
     fn next(&mut self) {
         let Reverse((time, number)) = self.world.queue.pop().unwrap();
         self.world.now = time;
@@ -323,7 +324,7 @@ impl Sim {
             if is_healing && self.is_at_rest() {
                 return;
             }
-            assert!(time < TROUBLE + HEALING, "it does not come to rest: {}", self.describe());
+            assert!(time < TROUBLE + HEALING, "cluster did not converge: {}", self.describe());
         }
     }
 
@@ -362,7 +363,7 @@ impl Sim {
                     return;
                 };
                 let agent = self.world.sessions[&session].agent;
-                // What an acknowledgement allows is looked at with the next tick.
+                // Work that an acknowledgement unblocks is deferred to the next tick.
                 let waits = matches!(
                     message.message,
                     Some(agent_message::Message::Heartbeat(_) | agent_message::Message::Ack(_))
@@ -405,8 +406,8 @@ impl Sim {
         }
     }
 
-    /// What an agent does on its leader's word: becomes a manager, also when the joining was not
-    /// acknowledged, or stops being one.
+    /// Starts or stops the host's manager to match the role in the leader's store, even if the join
+    /// was never acknowledged.
     fn follow_role(&mut self, host: HostId) {
         let Some(manager) = self.managers.get(&host) else { return };
         let leads = |one: &&Manager| one.is_leader() && self.world.network.reaches(one.host, host);
@@ -428,7 +429,7 @@ impl Sim {
         }
     }
 
-    /// Does what follows on a manager from what it has just heard.
+    /// Processes the work that a manager has pending after an event.
     fn settle(&mut self, host: HostId) {
         let Some(manager) = self.managers.get_mut(&host) else { return };
         manager.settle(&mut self.world, &mut self.client, &mut self.checks);
@@ -466,7 +467,7 @@ impl Sim {
                 *self.world.skew.entry(host).or_default() += jump;
             }
             8 => {
-                // Where a reboot ends the containers too.
+                // A reboot also stops the host's containers.
                 let host = any(&mut self.world.rng);
                 let agent = self.agents.get_mut(&host).unwrap();
                 agent.reboot(&mut self.world);
@@ -489,7 +490,7 @@ impl Sim {
         for agent in self.agents.values_mut() {
             agent.set_up(&mut self.world, true);
             agent.stop_failing();
-            // What it says of itself from now on is true.
+            // Reconnect so that the agent sends an accurate node description.
             agent.drop_session(&mut self.world);
         }
     }
@@ -499,8 +500,8 @@ impl Sim {
         self.checks.containers(&self.agents);
     }
 
-    /// All managers know the same, all that was acknowledged is there, and what runs is what is
-    /// wanted.
+    /// Returns whether all managers agree and the running tasks match the desired state. If so,
+    /// also asserts that no acknowledged write was lost.
     fn is_at_rest(&self) -> bool {
         let Some(store) = invariants::common_store(&self.managers) else { return false };
         if invariants::unrest(&store, &self.agents).is_some() {

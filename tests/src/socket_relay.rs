@@ -1,4 +1,4 @@
-//! A socket whose connections are passed on to another, as ssh does it.
+//! Forwards connections from one Unix socket to another, like SSH socket forwarding.
 
 use std::io::{Read, Write};
 use std::net::Shutdown;
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 pub struct Relay {
-    /// For `--host`.
+    /// Address to pass to `--host`.
     pub address: String,
     sent: Arc<AtomicUsize>,
 }
@@ -28,7 +28,7 @@ impl Relay {
         Self { address: format!("unix://{}", near.display()), sent }
     }
 
-    /// Bytes that clients have sent since this was asked last.
+    /// Returns the number of bytes that clients have sent since the last call.
     #[must_use]
     pub fn take_sent(&self) -> usize {
         self.sent.swap(0, Ordering::Relaxed)

@@ -1,17 +1,18 @@
-//! Waits for conditions, never for time.
+//! Polling helpers that wait for a condition instead of sleeping for a fixed time.
 
 use std::fmt::Debug;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// So many times as long as on a real machine: `SHOAL_TEST_PATIENCE`.
+/// Returns the timeout multiplier for slow machines, from `SHOAL_TEST_PATIENCE` (default 1).
 #[must_use]
 pub fn patience() -> u32 {
     let given = std::env::var("SHOAL_TEST_PATIENCE");
-    given.map_or(1, |times| times.parse().expect("SHOAL_TEST_PATIENCE is a number"))
+    given.map_or(1, |times| times.parse().expect("SHOAL_TEST_PATIENCE must be a number"))
 }
 
-/// Polls until the state is as wanted, and returns it. Fails with the last state seen.
+/// Polls `look` until its result satisfies `done`, and returns that result. Panics with the last
+/// state on timeout.
 pub fn until<T: Debug>(what: &str, look: impl Fn() -> T, done: impl Fn(&T) -> bool) -> T {
     let deadline = Instant::now() + Duration::from_secs(20) * patience();
     loop {
@@ -20,8 +21,9 @@ pub fn until<T: Debug>(what: &str, look: impl Fn() -> T, done: impl Fn(&T) -> bo
         if done(&state) {
             return state;
         }
-        assert!(Instant::now() < deadline, "not in time: {what}; last seen: {state:#?}");
-        // Most looks start a program, and take the cores from what is waited for.
+        assert!(Instant::now() < deadline, "timed out waiting for: {what}; last state: {state:#?}");
+        // Back off, because most probes spawn a process that competes for CPU with the system under
+        // test.
         sleep((begun.elapsed() * 2).clamp(Duration::from_millis(20), Duration::from_millis(250)));
     }
 }

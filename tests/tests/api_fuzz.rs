@@ -1,4 +1,4 @@
-//! People's calls with messages that nobody has thought of.
+//! Fuzzes the agent's local API with random messages.
 
 #![allow(clippy::unwrap_used)]
 
@@ -12,7 +12,7 @@ use shoal_tests::{Agent, skip, turn};
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-/// What containers share with the host, which is not only this test's.
+/// Container fields excluded from fuzzing because they could affect the shared test host.
 const OF_THE_HOST: [&str; 11] = [
     "mounts",
     "privileged",
@@ -36,7 +36,7 @@ async fn connect(socket: PathBuf) -> Channel {
 }
 
 #[test]
-fn fuzz_what_agents_are_asked() {
+fn fuzz_agent_api() {
     let _turn = turn();
     if skip() {
         return;
@@ -54,10 +54,10 @@ fn fuzz_what_agents_are_asked() {
         let callers = [("the operator", connect(agent.socket()).await)];
         storm(&schema, &FOR_PEOPLE, &callers, &mut words, (seed, time)).await
     });
-    assert!(taken > 0, "nothing was taken");
+    assert!(taken > 0, "no call was accepted");
     let panic = agent.log().lines().find(|line| line.contains("panicked")).map(str::to_owned);
     assert_eq!(panic, None, "with SHOAL_FUZZ_SEED={seed}");
-    // Whoever may ask for anything may have taken it away.
+    // A fuzzed call may have removed the image.
     agent.import_busybox();
     agent.must(&["run", "--rm", "--network", "none", "busybox", "true"]);
     agent.must(&["node", "ls"]);

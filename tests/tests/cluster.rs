@@ -1,4 +1,4 @@
-//! Several hosts on a switch: joining, losing and emptying nodes.
+//! Multi-host tests for joining, losing and draining nodes.
 
 #![allow(clippy::unwrap_used)]
 
@@ -29,7 +29,7 @@ fn names(agent: &Agent) -> usize {
 }
 
 #[test]
-fn a_lost_node_is_replaced_within_seconds_and_stops_its_own_when_it_is_back() {
+fn lost_node_tasks_are_rescheduled_and_stale_ones_stopped() {
     let _turn = turn();
     if skip() {
         return;
@@ -40,15 +40,15 @@ fn a_lost_node_is_replaced_within_seconds_and_stops_its_own_when_it_is_back() {
     until_places(&cluster, "spread evenly", &[("m1", 2), ("w1", 2), ("w2", 2)]);
     cluster.switch.plug(2, false);
     let pulled = Instant::now();
-    until_places(&cluster, "taken over", &[("m1", 3), ("w2", 3)]);
-    println!("taken over after {:.1} s", pulled.elapsed().as_secs_f64());
-    assert_eq!(names(&cluster.workers[0]), 2, "cut off, it runs what it had");
+    until_places(&cluster, "the lost node's tasks are rescheduled", &[("m1", 3), ("w2", 3)]);
+    println!("rescheduled after {:.1} s", pulled.elapsed().as_secs_f64());
+    assert_eq!(names(&cluster.workers[0]), 2, "a partitioned worker should keep its tasks running");
     assert!(cluster.workers[0].ctl(&["node", "ls"]).stderr.contains("is a worker"));
     cluster.workers[0].must(&["system", "prune", "-f"]);
     cluster.switch.plug(2, true);
-    until_state(&cluster, "it is back", "w1", "READY");
-    until("it stops what is no longer its own", || names(&cluster.workers[0]), |count| *count == 0);
-    until_places(&cluster, "nothing moves", &[("m1", 3), ("w2", 3)]);
+    until_state(&cluster, "the worker is ready again", "w1", "READY");
+    until("the worker stops its stale tasks", || names(&cluster.workers[0]), |count| *count == 0);
+    until_places(&cluster, "the placement is unchanged", &[("m1", 3), ("w2", 3)]);
     cluster.managers[0].must(&["stack", "rm", "app"]);
 }
 
@@ -76,7 +76,7 @@ fn agent_rejects_older_data_and_leaves_it_untouched() {
 }
 
 #[test]
-fn a_node_whose_disk_is_full_says_so_and_gets_nothing_new() {
+fn node_with_full_disk_is_reported_and_unschedulable() {
     let _turn = turn();
     if skip() {
         return;
@@ -95,39 +95,39 @@ fn a_node_whose_disk_is_full_says_so_and_gets_nothing_new() {
     manager.must(&["exec", "db", "touch", "/data/kept"]);
     manager.must(&["node", "update", "--availability=active", "m1"]);
     let filler = cluster.workers[0].dir().join("data/filler");
-    // As far as it goes.
+    // Write until the disk is full.
     let _ = std::fs::write(&filler, vec![1; 64 << 20]);
     let row = || {
         let nodes = manager.must(&["node", "ls"]);
         nodes.lines().find(|line| line.contains(" w1 ")).unwrap_or_default().to_owned()
     };
-    until("it is shown", row, |row| row.contains("Ready (disk full)"));
+    until("node ls reports the full disk", row, |row| row.contains("Ready (disk full)"));
     let known = manager.must(&["node", "inspect", "--format", "api", "w1"]);
     assert!(known.contains("free in") && known.contains("free some space"), "{known}");
     cluster.deploy(manager, 2);
-    until_places(&cluster, "all is elsewhere", &[("m1", 2)]);
+    until_places(&cluster, "all tasks run on the other node", &[("m1", 2)]);
     let _ = manager.ctl(&["exec", "db", "kill", "1"]);
     let tasks = || manager.must(&["service", "ps", "--no-trunc", "db"]);
-    until("who has volumes there waits", tasks, |tasks| tasks.contains("its volumes are on w1"));
+    until("the task with volumes on w1 is pending", tasks, |tasks| tasks.contains("its volumes are on w1"));
     std::fs::remove_file(&filler).unwrap();
-    until("it has room again", row, |row| row.contains("Ready ") && !row.contains("full"));
+    until("the disk is no longer reported full", row, |row| row.contains("Ready ") && !row.contains("full"));
     let files = || manager.ctl(&["exec", "db", "ls", "/data"]).stdout;
-    until("it has them again", files, |files| files == "kept\n");
+    until("the task runs with its volume again", files, |files| files == "kept\n");
     manager.must(&["service", "rm", "db"]);
     manager.must(&["service", "scale", "app_web=4"]);
-    until_places(&cluster, "it gets some", &[("m1", 2), ("w1", 2)]);
+    until_places(&cluster, "w1 receives tasks again", &[("m1", 2), ("w1", 2)]);
     manager.must(&["stack", "rm", "app"]);
 
-    // Too few for a task.
+    // Leave too few inodes to start a task.
     let data = cluster.workers[0].dir().join("data");
     let disk = rustix::fs::statvfs(&data).unwrap();
     let inodes = format!("remount,nr_inodes={}", disk.f_files - disk.f_ffree + 10);
     assert!(Command::new("mount").args(["-o", &inodes]).arg(&data).status().unwrap().success());
-    until("few inodes are none", row, |row| row.contains("Ready (disk full)"));
+    until("inode exhaustion is reported as a full disk", row, |row| row.contains("Ready (disk full)"));
 }
 
 #[test]
-fn a_deploy_does_not_wait_for_a_node_that_is_lost() {
+fn deploy_does_not_wait_for_lost_node() {
     let _turn = turn();
     if skip() {
         return;
@@ -137,9 +137,9 @@ fn a_deploy_does_not_wait_for_a_node_that_is_lost() {
     cluster.deploy(manager, 4);
     until_places(&cluster, "spread", &[("m1", 2), ("w1", 2)]);
     cluster.switch.plug(2, false);
-    until_state(&cluster, "it is lost", "w1", "DOWN");
+    until_state(&cluster, "the worker is down", "w1", "DOWN");
     let begun = Instant::now();
-    // The same file, and another.
+    // Deploy an unchanged file, then changed ones.
     cluster.deploy(manager, 4);
     cluster.deploy(manager, 3);
     let file = manager.file(
@@ -152,12 +152,12 @@ fn a_deploy_does_not_wait_for_a_node_that_is_lost() {
     let down = manager.must(&["events", "--since", "5m", "--until", "0s", "-f", "node=w1"]);
     assert!(down.contains("state.old=ready, state.new=down"), "{down}");
     cluster.switch.plug(2, true);
-    until_state(&cluster, "it is back", "w1", "READY");
+    until_state(&cluster, "the worker is ready again", "w1", "READY");
     manager.must(&["stack", "rm", "app"]);
 }
 
 #[test]
-fn workers_outlive_their_manager_and_their_own_agent() {
+fn tasks_survive_manager_and_worker_restarts() {
     let _turn = turn();
     if skip() {
         return;
@@ -168,19 +168,19 @@ fn workers_outlive_their_manager_and_their_own_agent() {
     let before = cluster.managers[0].running("app");
     cluster.managers[0].end("-9");
     until(
-        "the worker has noticed",
+        "the worker detects the lost manager",
         || cluster.workers[0].log(),
         |log| log.contains("can't reach the manager"),
     );
     assert_eq!(names(&cluster.workers[0]), 2);
     cluster.managers[0].restart();
     until_state(&cluster, "the worker is back", "w1", "READY");
-    // A worker that is started again needs neither token nor address.
+    // A restarted worker needs neither the join token nor the manager's address.
     cluster.workers[0].end("-9");
     cluster.workers[0].restart_worker();
     until_state(&cluster, "again", "w1", "READY");
     until("the same tasks run", || cluster.managers[0].running("app"), |now| *now == before);
-    // Its session comes a moment after it counts as ready still.
+    // The node may still be listed as ready before its new session is established.
     until(
         "logs come from the worker too",
         || cluster.managers[0].ctl(&["service", "logs", "app_web"]),
@@ -190,7 +190,7 @@ fn workers_outlive_their_manager_and_their_own_agent() {
 }
 
 #[test]
-fn a_drained_node_is_emptied_and_a_paused_one_gets_nothing_new() {
+fn drain_evicts_tasks_and_pause_blocks_new_ones() {
     let _turn = turn();
     if skip() {
         return;
@@ -199,7 +199,7 @@ fn a_drained_node_is_emptied_and_a_paused_one_gets_nothing_new() {
     let must = |args: &[&str]| cluster.managers[0].must(args);
     must(&["node", "update", "--availability", "pause", "w2"]);
     cluster.deploy(&cluster.managers[0], 4);
-    until_places(&cluster, "not on the paused one", &[("m1", 2), ("w1", 2)]);
+    until_places(&cluster, "no tasks run on the paused node", &[("m1", 2), ("w1", 2)]);
     must(&["node", "update", "--availability", "active", "w2"]);
     must(&["node", "update", "--availability", "drain", "w1"]);
     until_places(&cluster, "emptied", &[("m1", 2), ("w2", 2)]);
@@ -215,7 +215,7 @@ fn a_drained_node_is_emptied_and_a_paused_one_gets_nothing_new() {
          deploy: {replicas: 2, placement: {constraints: [\"node.labels.zone==eu\"]}}\n",
     );
     must(&["stack", "deploy", "-f", &file, "app", "--timeout", "60s"]);
-    until_places(&cluster, "where the label is", &[("w1", 2)]);
+    until_places(&cluster, "tasks run on the labeled node", &[("w1", 2)]);
     must(&["stack", "rm", "app"]);
 }
 
@@ -229,7 +229,7 @@ fn refused(agent: &Agent) -> Output {
 }
 
 #[test]
-fn who_may_not_join_is_told_why() {
+fn rejected_join_reports_reason() {
     let _turn = turn();
     if skip() {
         return;
@@ -245,40 +245,40 @@ fn who_may_not_join_is_told_why() {
         let outcome = refused(&Agent::on(cluster.switch.host(number), &flags));
         assert!(outcome.code == 1 && outcome.stderr.contains(expected), "{expected}: {outcome:#?}");
     };
-    words(3, "late", &old, "the join token is not, or no longer");
-    words(4, "odd", "SWMTKN-1-a-b", "that is no join token");
+    words(3, "late", &old, "the join token is invalid or has been rotated");
+    words(4, "odd", "SWMTKN-1-a-b", "invalid join token: expected a token starting with");
     let (head, tail) = rotated.trim().rsplit_once('-').unwrap();
     let foreign = format!("SHOAL-1-{}-{tail}", "0".repeat(head.len() - "SHOAL-1-".len()));
-    words(5, "foreign", &foreign, "is not the cluster that the token is of");
-    words(6, "w1", rotated.trim(), "a node of the name \"w1\" is in the cluster");
+    words(5, "foreign", &foreign, "root certificate does not match the join token");
+    words(6, "w1", rotated.trim(), "a node named \"w1\" is already in the cluster");
     let ids = cluster.managers[0].must(&["node", "ls", "-q"]);
-    words(8, &ids[..12], rotated.trim(), "means another node, whose id begins so");
+    words(8, &ids[..12], rotated.trim(), "is a prefix of another node's ID");
     let nobody =
         Agent::on(cluster.switch.host(7), &["--join", "192.0.2.99", "--token", rotated.trim()]);
-    assert!(refused(&nobody).stderr.contains("nothing answers there"));
-    // A node that was taken out is not let in again.
+    assert!(refused(&nobody).stderr.contains("cannot connect; check that this is a manager's"));
+    // A removed node cannot reconnect.
     cluster.workers[0].end("-TERM");
-    until_state(&cluster, "it is down", "w1", "DOWN");
+    until_state(&cluster, "the worker is down", "w1", "DOWN");
     cluster.managers[0].must(&["node", "rm", "w1"]);
     cluster.workers[0].restart_worker();
     until(
-        "it is told",
+        "the worker logs its removal",
         || cluster.workers[0].log(),
-        |log| log.contains("was taken out of the cluster"),
+        |log| log.contains("was removed from the cluster"),
     );
     let words = cluster.workers[0].ctl(&["node", "ls"]).stderr;
-    assert!(words.contains("this node was taken out") && words.contains("--token"), "{words}");
-    // It asks now and then, and says it once.
+    assert!(words.contains("this node was removed") && words.contains("--token"), "{words}");
+    // The worker keeps retrying but logs the removal only once.
     cluster.deploy(&cluster.managers[0], 2);
     cluster.managers[0].must(&["stack", "rm", "app"]);
     let log = cluster.workers[0].log();
-    assert_eq!(log.matches("was taken out of the cluster").count(), 1, "{log}");
+    assert_eq!(log.matches("was removed from the cluster").count(), 1, "{log}");
     let last = cluster.managers[0].ctl(&["node", "rm", "--force", "m1"]);
     assert!(last.code == 1 && last.stderr.contains("is the only manager"), "{last:#?}");
 }
 
 #[test]
-fn all_of_many_short_lines_come_from_another_node() {
+fn remote_logs_return_every_line() {
     let _turn = turn();
     if skip() {
         return;
@@ -298,13 +298,13 @@ fn all_of_many_short_lines_come_from_another_node() {
         "0s",
     ];
     manager.must(&[&create[..], &["busybox", "sh", "-c", "seq 50000; sleep 1000"]].concat());
-    until("all is written", || manager.must(&["logs", "-n", "1", "l.1"]), |last| last == "50000\n");
+    until("all lines are logged", || manager.must(&["logs", "-n", "1", "l.1"]), |last| last == "50000\n");
     assert_eq!(manager.must(&["logs", "l.1"]).lines().count(), 50_000);
 }
 
-/// A worker says by itself which volumes it has.
+/// A worker's volume list is self-reported and therefore untrusted.
 #[test]
-fn a_container_like_a_services_takes_nothing_to_a_node_that_is_not_for_it() {
+fn run_like_honors_constraints_and_keeps_proxy_credentials_local() {
     let _turn = turn();
     if skip() {
         return;
@@ -325,7 +325,7 @@ fn a_container_like_a_services_takes_nothing_to_a_node_that_is_not_for_it() {
     let words = "echo $(ls /d) $HTTP_PROXY";
     let like = |name| manager.must(&["run", "--rm", "--like", name, "sh", "-c", words]);
     let known = || manager.must(&["node", "inspect", "--format", "api", "w1"]);
-    until("the worker has told of its volume", known, |shown| shown.contains("\"data\""));
+    until("the worker has reported its volume", known, |shown| shown.contains("\"data\""));
     assert_eq!(like("there"), "at-the-worker\n");
     assert_eq!(like("here"), "http://ann:pass@proxy\n");
 }

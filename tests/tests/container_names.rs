@@ -1,4 +1,4 @@
-//! Containers of services by the names that people use, on whatever node they run.
+//! Tests addressing service containers by name, on any node.
 
 #![allow(clippy::unwrap_used)]
 
@@ -32,7 +32,7 @@ fn deploy(agent: &Agent, stack: &str, text: &str) {
     agent.must(&["stack", "deploy", "-f", &file, "--timeout", "60s", stack]);
 }
 
-/// The task that a container is of.
+/// Returns the ID of the task that owns the named container.
 fn task(agent: &Agent, name: &str) -> Option<String> {
     let shown = agent.ctl(&["inspect", "--format", "api", name]).stdout;
     let shown: serde_json::Value = serde_json::from_str(&shown).ok()?;
@@ -40,7 +40,7 @@ fn task(agent: &Agent, name: &str) -> Option<String> {
 }
 
 #[test]
-fn a_services_container_is_reached_by_its_names_from_any_manager() {
+fn service_container_is_reachable_by_name_from_manager() {
     let _turn = turn();
     if skip() {
         return;
@@ -63,21 +63,21 @@ fn a_services_container_is_reached_by_its_names_from_any_manager() {
     assert_eq!(fs::read_to_string(&back).unwrap(), "copied");
 
     agent.must(&["kill", "-s", "HUP", "postgres"]);
-    until("the signal came", || agent.must(&["logs", "postgres"]), |said| said == "told\n");
+    until("the signal is delivered", || agent.must(&["logs", "postgres"]), |said| said == "told\n");
 
-    // On its own node a worker knows it too, and says where others are.
+    // A worker resolves its own containers and refers to a manager for the rest.
     let workers = &cluster.workers;
     assert_eq!(workers[0].must(&["exec", "web", "cat", "/page"]), "copied");
     let refused = workers[0].ends(1, &["exec", "postgres", "true"]);
-    assert!(refused.stderr.contains("ask on a manager"), "{refused:#?}");
+    assert!(refused.stderr.contains("run this command on a manager"), "{refused:#?}");
 
     let refused = agent.ends(1, &["exec", "cache", "true"]);
-    let words = "cache is the name of several containers: shop_cache.1, shop_cache.2; say which";
+    let words = "cache matches several containers: shop_cache.1, shop_cache.2; specify one of them";
     assert!(refused.stderr.contains(words), "{refused:#?}");
 }
 
 #[test]
-fn a_restart_by_hand_begins_a_services_container_anew_at_once() {
+fn manual_restart_replaces_task_immediately() {
     let _turn = turn();
     if skip() {
         return;
@@ -89,18 +89,18 @@ fn a_restart_by_hand_begins_a_services_container_anew_at_once() {
     deploy(&agent, "shop", &shop.replace(&here("w2"), "node.role == manager"));
     agent.must(&["exec", "cache.1", "touch", "/written"]);
     let before = task(&agent, "cache.1").unwrap();
-    // Also one that its policy would not start again.
+    // This works even if the restart policy is "no".
     assert_eq!(agent.must(&["restart", "shop_cache.1"]), "shop_cache.1\n");
     let after = task(&agent, "cache.1").unwrap();
-    assert_ne!(after, before, "it runs already");
+    assert_ne!(after, before, "the replacement task should already be running");
     agent.must(&["exec", "cache.1", "test", "-e", "/written"]);
     let stopped = agent.ends(0, &["stop", "web"]);
-    assert!(stopped.stderr.contains("its service starts another"), "{stopped:#?}");
-    until("it does", || task(&agent, "web"), Option::is_some);
+    assert!(stopped.stderr.contains("its service will start a replacement"), "{stopped:#?}");
+    until("the replacement task exists", || task(&agent, "web"), Option::is_some);
 }
 
 #[test]
-fn two_projects_that_want_one_name_are_told_at_the_line() {
+fn container_name_conflict_reports_source_location() {
     let _turn = turn();
     if skip() {
         return;
@@ -114,8 +114,8 @@ fn two_projects_that_want_one_name_are_told_at_the_line() {
     let refused = agent.ends(1, &["stack", "deploy", "-f", &file, "blog"]);
     let place = format!("{file}:6:5: services.db.container_name: service blog_db: ");
     assert!(refused.stderr.contains(&place), "{refused:#?}");
-    assert!(refused.stderr.contains("that of service shop_db"), "{refused:#?}");
-    // A service that takes its place may have it at once.
+    assert!(refused.stderr.contains("already used by service shop_db"), "{refused:#?}");
+    // A service that replaces the owner can take over the name immediately.
     deploy(&agent, "shop", &text.replace("  db:", "  database:"));
     let shown = agent.must(&["exec", "postgres", "echo", "there"]);
     assert_eq!(shown, "there\n");

@@ -1,4 +1,4 @@
-//! Single containers through a real agent: what `docker run` and its family do.
+//! End-to-end tests of standalone containers: the equivalents of `docker run` and related commands.
 
 #![allow(clippy::unwrap_used)]
 
@@ -16,7 +16,7 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 use shoal_tests::{Agent, CdiFile, binary, skip, turn, until};
 
-/// An agent with a busybox image.
+/// Starts an agent with a busybox image.
 fn start() -> Agent {
     let agent = Agent::start();
     agent.import_busybox();
@@ -40,7 +40,7 @@ fn state(agent: &Agent, name: &str) -> String {
 }
 
 #[test]
-fn run_has_the_commands_exit_code_and_leaves_nothing() {
+fn run_returns_exit_code_and_cleans_up() {
     let _turn = turn();
     if skip() {
         return;
@@ -56,23 +56,23 @@ fn run_has_the_commands_exit_code_and_leaves_nothing() {
     assert!(plain.stderr.contains("not executable"), "{plain:#?}");
     let both = agent.ends(0, &["run", "--rm", "busybox", "sh", "-c", "echo out; echo err >&2"]);
     assert_eq!((both.stdout.as_str(), both.stderr.as_str()), ("out\n", "err\n"));
-    // Refused before anything starts.
+    // Invalid options are rejected before the container starts.
     for (args, words) in [
-        (&["--cap-add", "NOTHING"][..], "no capability"),
-        (&["--stop-signal", "SIGNOTHING"], "no signal"),
-        (&["--sysctl", "kernel.hostname=x"], "not of the container's own namespaces"),
-        (&["--sysctl", "kernel.shmmni=77", "--ipc", "host"], "no IPC namespace of its own"),
-        (&["--sysctl", "net.ipv4.ip_default_ttl=9", "--network", "host"], "no network of its own"),
+        (&["--cap-add", "NOTHING"][..], "unknown capability"),
+        (&["--stop-signal", "SIGNOTHING"], "invalid signal"),
+        (&["--sysctl", "kernel.hostname=x"], "is not namespaced"),
+        (&["--sysctl", "kernel.shmmni=77", "--ipc", "host"], "shares its IPC namespace"),
+        (&["--sysctl", "net.ipv4.ip_default_ttl=9", "--network", "host"], "shares its network"),
         (&["--device", "/dev/nowhere"], "/dev/nowhere"),
-        (&["--ulimit", "nothing=1"], "no resource limit"),
+        (&["--ulimit", "nothing=1"], "unknown resource limit"),
         (&["--security-opt", "magic=1"], "unknown security option"),
         (&["--network", "nowhere"], "no such network: nowhere"),
         (&["--pid", "container:nobody"], "no such container: nobody"),
         (&["--log-driver", "pigeon"], "log driver \"pigeon\""),
         (&["--restart", "always"], "--rm"),
         (&["-v", "/nowhere/at/all:relative"], "relative"),
-        (&["--name", "not a name"], "can't be a container's name"),
-        (&["--memory", "64m", "--memory-swap", "32m"], "below the memory's"),
+        (&["--name", "not a name"], "invalid container name"),
+        (&["--memory", "64m", "--memory-swap", "32m"], "lower than the memory limit"),
     ] {
         let args = [&["run", "--rm"][..], args, &["busybox", "true"]].concat();
         let refused = agent.ends(125, &args);
@@ -82,18 +82,18 @@ fn run_has_the_commands_exit_code_and_leaves_nothing() {
     assert!(unknown.stderr.contains("127.0.0.1:9"), "{unknown:#?}");
     assert_eq!(agent.must(&["ps", "-aq"]), "");
     agent.end("-TERM");
-    assert_eq!(agent.traces(), before, "the host is as it was");
+    assert_eq!(agent.traces(), before, "the host should be unchanged");
 }
 
 #[test]
-fn streams_and_terminals_are_the_containers() {
+fn stdio_and_tty_are_connected_to_container() {
     let _turn = turn();
     if skip() {
         return;
     }
     let agent = start();
     let socket = format!("unix://{}", agent.dir().join("run/shoal.sock").display());
-    // A megabyte through and back.
+    // Echo 1 MiB through the container.
     let mut child = Command::new(binary("ctl"))
         .args(["--host", &socket, "run", "--rm", "-i", "busybox", "cat"])
         .stdin(Stdio::piped())
@@ -106,9 +106,9 @@ fn streams_and_terminals_are_the_containers() {
     let writer = std::thread::spawn(move || stdin.write_all(sent.as_bytes()).unwrap());
     let output = child.wait_with_output().unwrap();
     writer.join().unwrap();
-    assert!(output.stdout == bytes.as_bytes(), "what goes in comes out");
-    // Through a terminal of this side's, which script(1) makes. Typed once the marker is seen:
-    // before that the terminal is not the container's yet.
+    assert!(output.stdout == bytes.as_bytes(), "the output should equal the input");
+    // Run under a PTY from script(1). Type only after the marker appears, when the terminal is
+    // attached to the container.
     let on_terminal = |line: &str, marker: &str, typed: &str| {
         let line = format!("{} --host {socket} {line}", binary("ctl").display());
         let mut child = Command::new("timeout")
@@ -143,14 +143,14 @@ fn streams_and_terminals_are_the_containers() {
     );
     assert_eq!(code, Some(5), "{text}");
     assert!(text.contains("/dev/pts/0") && text.contains("got typed"), "{text}");
-    // The detach keys leave it running; attach finds it again.
+    // The detach keys leave the container running, and attach reconnects to it.
     let (code, text) = on_terminal("run -it --name kept busybox sh", "# ", "\x10\x11");
     assert_eq!(code, Some(0), "{text}");
     assert_eq!(state(&agent, "kept"), "running");
     let (code, text) = on_terminal("attach kept", "", "echo 1$((1+1))3; exit 9\r");
     assert_eq!(code, Some(9), "{text}");
     assert!(text.contains("123"), "{text}");
-    until("its end is recorded", || state(&agent, "kept"), |state| state == "exited");
+    until("the exit is recorded", || state(&agent, "kept"), |state| state == "exited");
     // exec on a terminal
     agent.must(&["run", "-d", "--name", "box", "--init", "busybox", "sleep", "1000"]);
     let (code, text) = on_terminal("exec -it box sh -c 'tty; exit 4'", "", "");
@@ -158,12 +158,12 @@ fn streams_and_terminals_are_the_containers() {
     let refused = agent.ends(1, &["run", "--rm", "-it", "busybox", "sh"]);
     assert!(refused.stderr.contains("not a terminal"), "{refused:#?}");
     let first = agent.must(&["exec", "box", "cat", "/proc/1/cmdline"]);
-    assert!(!first.contains("/shoal"), "its init tells nothing of the host: {first:?}");
+    assert!(!first.contains("/shoal"), "init's command line leaks a host path: {first:?}");
 }
 
-/// Its client killed, its terminal closed, or a signal: in none of these cases it is left behind.
+/// An exec process must exit when its client is killed, is interrupted or loses its terminal.
 #[test]
-fn an_exec_ends_with_its_client() {
+fn exec_exits_with_its_client() {
     let _turn = turn();
     if skip() {
         return;
@@ -182,8 +182,8 @@ fn an_exec_ends_with_its_client() {
         let flag = if options.contains('t') { "-qfec" } else { "-c" };
         command.args([flag, &line]).args(options.contains('t').then_some("/dev/null"));
         let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        // The shell and what it waits for.
-        until("it runs", sleepers, |count| *count == 2);
+        // Both the shell and its child match.
+        until("the process is running", sleepers, |count| *count == 2);
         child
     };
     let send = |signal: &str, pid: u32| {
@@ -198,19 +198,20 @@ fn an_exec_ends_with_its_client() {
         let mut child = begin(options);
         send(signal, child.id());
         assert_eq!(child.wait().unwrap().code(), code, "{options} {signal}");
-        until(&format!("{options} {signal}: it has ended"), sleepers, |count| *count == 0);
+        until(&format!("{options} {signal}: the exec has exited"), sleepers, |count| *count == 0);
     }
     agent.must(&["exec", "-d", "box", "sleep", "500"]);
-    assert_eq!(sleepers(), 1, "without a client it has none to end with");
-    // What carries its streams can outlive the container, and has none of its mounts.
+    assert_eq!(sleepers(), 1, "a detached exec should keep running");
+    // The stdio relay can outlive the container, so it must stay out of the container's mount
+    // namespace.
     let mounts = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/mnt")).ok();
     let own = mounts(&inspect(&agent, "box")["summary"]["state"]["pid"].to_string()).unwrap();
     let inside = || {
         let all = fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.file_name());
         all.filter(|pid| mounts(&pid.to_string_lossy()).as_ref() == Some(&own)).count()
     };
-    until("only the two commands have them", inside, |count| *count == 2);
-    // A container made with -i is attached to with -i, and its input ends with who brought it.
+    until("only the two commands are in the mount namespace", inside, |count| *count == 2);
+    // The stdin of a container created with -i closes when the attached client's stdin closes.
     agent.must(&["create", "-i", "--name", "reader", "busybox", "cat"]);
     let mut child = Command::new(&ctl)
         .args(["--host", &socket, "start", "-ai", "reader"])
@@ -221,11 +222,11 @@ fn an_exec_ends_with_its_client() {
     child.stdin.take().unwrap().write_all(b"to the end").unwrap();
     let child = std::cell::RefCell::new(child);
     let ended = || child.borrow_mut().try_wait().unwrap();
-    until("the end of its input", ended, |status| status.is_some_and(|status| status.success()));
+    until("the container exits on EOF", ended, |status| status.is_some_and(|status| status.success()));
 }
 
 #[test]
-fn a_log_is_followed_whatever_its_rotation_and_lines() {
+fn logs_follow_handles_rotation_and_long_lines() {
     let _turn = turn();
     if skip() {
         return;
@@ -251,7 +252,7 @@ fn a_log_is_followed_whatever_its_rotation_and_lines() {
 }
 
 #[test]
-fn a_container_goes_through_its_states() {
+fn container_lifecycle_transitions() {
     let _turn = turn();
     if skip() {
         return;
@@ -262,7 +263,7 @@ fn a_container_goes_through_its_states() {
     assert_eq!(state(&agent, "one"), "created");
     assert_eq!(agent.must(&["ps", "-q"]), "");
     agent.must(&["start", "one"]);
-    until("it is up", || agent.must(&["logs", "one"]), |logs| logs == "up\n");
+    until("the container has started", || agent.must(&["logs", "one"]), |logs| logs == "up\n");
     assert_eq!(state(&agent, "one"), "running");
     agent.must(&["pause", "one"]);
     assert_eq!(state(&agent, "one"), "paused");
@@ -273,7 +274,7 @@ fn a_container_goes_through_its_states() {
     assert_eq!(agent.must(&["logs", "one"]), "up\ntold\n");
     assert_eq!(agent.must(&["wait", "one"]), "6\n");
     agent.must(&["restart", "one"]);
-    until("it is up again", || agent.must(&["logs", "-n", "1", "one"]), |logs| logs == "up\n");
+    until("the container has restarted", || agent.must(&["logs", "-n", "1", "one"]), |logs| logs == "up\n");
     agent.must(&["rename", "one", "two"]);
     let taken = agent.ctl(&["create", "--name", "two", "busybox"]);
     assert!(taken.code == 1 && taken.stderr.contains("\"two\""), "{taken:#?}");
@@ -281,7 +282,7 @@ fn a_container_goes_through_its_states() {
     assert!(running.code == 1 && running.stderr.contains("is running"), "{running:#?}");
     agent.must(&["kill", "two"]);
     assert_eq!(agent.must(&["wait", "two"]), "137\n");
-    // A beginning of its id is enough.
+    // An ID prefix is sufficient.
     agent.must(&["rm", &id[..8]]);
     assert_eq!(agent.must(&["ps", "-aq"]), "");
     let gone = agent.ctl(&["inspect", "--format", "api", "two"]);
@@ -289,7 +290,7 @@ fn a_container_goes_through_its_states() {
 }
 
 #[test]
-fn options_do_what_docker_says() {
+fn run_options_match_docker() {
     let _turn = turn();
     if skip() {
         return;
@@ -379,7 +380,7 @@ fn options_do_what_docker_says() {
         shown(&[&server[..], &["busybox", "cat", "/etc/resolv.conf"]].concat())
     };
     assert!(resolver("host").contains("nameserver 192.0.2.53"));
-    // The node answers, and asks it.
+    // The container queries the node's DNS server, which forwards to the --dns server.
     assert!(!resolver("bridge").contains("192.0.2.53"));
     let privileged = shown(&[
         "--privileged",
@@ -410,13 +411,13 @@ fn options_do_what_docker_says() {
     let second =
         shown(&["--network", "container:limited", "busybox", "readlink", "/proc/self/ns/net"]);
     assert_eq!(second, first);
-    // So that it finds itself by name.
+    // The hostname is shared too, so that it resolves.
     let both = ["run", "--rm", "--network", "container:limited", "busybox", "hostname"];
     assert_eq!(agent.must(&both), agent.must(&["exec", "limited", "hostname"]));
 }
 
 #[test]
-fn a_container_may_be_like_a_services_and_a_stack_may_take_its_volumes_along() {
+fn run_like_copies_service_and_stack_rm_removes_volumes() {
     let _turn = turn();
     if skip() {
         return;
@@ -441,18 +442,18 @@ configs: {page: {template_driver: golang, content: '{{.Service.Name}}.{{.Task.Sl
     assert_eq!(shown, "served\ninfo b\n");
     let given = ["--like", "app_web", "--network", "none", "cat", "/run/secrets/key", "/etc/page"];
     assert_eq!(run(&agent, &given), "hushapp_web.1 hush");
-    // The manager here has them, too.
+    // Without a task, the secrets and configs come from the local manager.
     agent.must(&["service", "scale", "app_web=0"]);
     assert_eq!(run(&agent, &given), "hushapp_web.1 hush");
     let own = ["--like", "app_web", "--network", "none", "--tmpfs", "/etc/page", "ls", "/etc/page"];
-    assert_eq!(run(&agent, &own), "", "what is said besides goes before that");
+    assert_eq!(run(&agent, &own), "", "explicit options should override the service's");
     assert_eq!(agent.must(&["volume", "ls", "-q"]), "app_data\n");
     agent.must(&["stack", "rm", "-v", "app"]);
     assert_eq!(agent.must(&["volume", "ls", "-q"]), "");
 }
 
 #[test]
-fn a_container_may_have_users_of_its_own() {
+fn container_runs_in_user_namespace() {
     let _turn = turn();
     if skip() {
         return;
@@ -468,12 +469,13 @@ fn a_container_may_have_users_of_its_own() {
         "cat /proc/self/uid_map; echo 1 >/data/x; ping -c 1 $(hostname -i) >/dev/null && id -u",
     ]);
     assert!(shown.ends_with("\n0\n"), "{shown}");
-    // The volume serves a container without as well.
+    // The volume also works in a container without a user namespace.
     let listed = run(&agent, &["-v", "kept:/data", "busybox", "ls", "-ln", "/data/x"]);
     assert!(listed.contains(" 0        0 "), "{listed}");
     agent.must(&["run", "-d", "--userns", "remapped", "--name", "own", "busybox", "sleep", "1000"]);
     assert_eq!(agent.must(&["exec", "own", "id", "-u"]), "0\n");
-    // To the kernel, which counts much for a user alone, each one's are others, but for those who share more.
+    // Containers get different ID ranges because many kernel limits are per user. Containers that
+    // share namespaces share a range.
     let users = |options: &[&str]| {
         let map = remapped(&[options, &["busybox", "cat", "/proc/self/uid_map"]].concat());
         map.split_whitespace().nth(1).unwrap().parse::<u32>().unwrap()
@@ -484,9 +486,10 @@ fn a_container_may_have_users_of_its_own() {
     let own = own.split_whitespace().nth(1).unwrap().parse::<u32>().unwrap();
     assert_eq!(users(&["--pid", "container:own"]), own);
     let joins = ["run", "--rm", "--network", "container:own", "busybox", "true"];
-    assert!(agent.ends(125, &joins).stderr.contains("all rights over that network"));
+    assert!(agent.ends(125, &joins).stderr.contains("full privileges over that network"));
     remapped(&joins[2..]);
-    // Whose the network is counts, not whose users the container has that is named.
+    // The check uses the owner of the network namespace, not the user namespace of the named
+    // container.
     let stays = |name, options: &[&str]| {
         agent.must(
             &[&["run", "-d", "--name", name], options, &["busybox", "sleep", "1000"]].concat(),
@@ -498,11 +501,11 @@ fn a_container_may_have_users_of_its_own() {
     stays("guest", &["--network", "container:host-owned", "--userns", "remapped"]);
     agent.must(&["run", "--rm", "--network", "container:guest", "busybox", "true"]);
     agent.must(&["rm", "-f", "between", "guest", "host-owned"]);
-    // Known before, so that the folder can be given to it.
+    // With a bind mount the ID range is fixed, so the host directory can be chowned in advance.
     let shared = agent.dir().join("shared");
     fs::create_dir(&shared).unwrap();
     assert_eq!(users(&["-v", &format!("{}:/shared", shared.display())]), 1_342_177_280);
-    // A volume that is made of one is the same.
+    // A volume backed by a host directory behaves like a bind mount.
     let device = format!("device={}", shared.display());
     agent.must(&["volume", "create", "-o", "type=none", "-o", "o=bind", "-o", &device, "bound"]);
     let touch =
@@ -521,7 +524,7 @@ fn a_container_may_have_users_of_its_own() {
 }
 
 #[test]
-fn devices_come_by_the_names_that_vendors_give_them() {
+fn cdi_devices_are_injected() {
     let _turn = turn();
     if skip() {
         return;
@@ -563,13 +566,13 @@ fn devices_come_by_the_names_that_vendors_give_them() {
     assert!(failed.stderr.contains("broken"), "{failed:#?}");
     let unknown = agent.ends(125, &["run", "--rm", "--gpus", "device=7", "busybox", "true"]);
     assert!(unknown.stderr.contains("test.shoal/gpu=7"), "{unknown:#?}");
-    assert!(unknown.stderr.contains("test.shoal/gpu=0"), "it says which there are: {unknown:#?}");
+    assert!(unknown.stderr.contains("test.shoal/gpu=0"), "the error should list the available devices: {unknown:#?}");
     assert_eq!(agent.must(&["ps", "-aq"]), "");
     drop(description);
 }
 
 #[test]
-fn published_ports_lead_to_the_container() {
+fn published_ports_forward_to_container() {
     let _turn = turn();
     if skip() {
         return;
@@ -578,12 +581,12 @@ fn published_ports_lead_to_the_container() {
     let serve = "echo page >/index.html; exec httpd -f -p 80 -h /";
     agent.must(&["run", "-d", "--name", "web", "-p", "8090:80", "busybox", "sh", "-c", serve]);
     let get = || agent.host.get_from_outside(8090, "/");
-    until("it answers outside", get, |page| page.as_deref() == Some("page\n"));
-    until("and on loopback", || agent.host.get_from_loopback(8090, "/"), Option::is_some);
+    until("the port responds externally", get, |page| page.as_deref() == Some("page\n"));
+    until("the port responds on loopback", || agent.host.get_from_loopback(8090, "/"), Option::is_some);
     assert_eq!(agent.must(&["port", "web", "80"]), "0.0.0.0:8090\n");
     let taken = agent.ctl(&["run", "-d", "-p", "8090:81", "busybox", "sleep", "1"]);
     assert!(taken.code == 125 && taken.stderr.contains("8090"), "{taken:#?}");
-    // Containers of the node find each other by name.
+    // Containers on the same node resolve each other by name.
     let page = run(&agent, &["busybox", "wget", "-q", "-O", "-", "http://web/"]);
     assert_eq!(page, "page\n");
     agent.must(&["rm", "-f", "web"]);
@@ -591,7 +594,7 @@ fn published_ports_lead_to_the_container() {
 }
 
 #[test]
-fn what_is_unhealthy_is_checked_once_a_second_at_most() {
+fn unhealthy_container_is_checked_at_most_once_per_second() {
     let _turn = turn();
     if skip() {
         return;
@@ -602,13 +605,13 @@ fn what_is_unhealthy_is_checked_once_a_second_at_most() {
     let ill = ["--health-retries", "1", "--name", "ill", "busybox", "sleep", "1000"];
     agent.must(&[&["run", "-d"][..], &check, &ill].concat());
     let times = || agent.ctl(&["exec", "ill", "cut", "-d ", "-f1", "/times"]).stdout;
-    let times = until("it was checked three times", times, |times| times.lines().count() >= 3);
+    let times = until("three health checks have run", times, |times| times.lines().count() >= 3);
     let seconds: Vec<f64> = times.lines().map(|line| line.parse().unwrap()).collect();
     assert!(seconds[2] - seconds[1] > 0.9, "{times}");
 }
 
 #[test]
-fn restarts_health_and_the_kernels_killer() {
+fn restart_policies_health_and_oom_kill() {
     let _turn = turn();
     if skip() {
         return;
@@ -616,13 +619,13 @@ fn restarts_health_and_the_kernels_killer() {
     let agent = start();
     let failing = ["run", "-d", "--name", "retry", "--restart", "on-failure:2", "busybox"];
     agent.must(&[&failing[..], &["sh", "-c", "echo try; exit 3"]].concat());
-    until("it gives up", || agent.must(&["logs", "retry"]), |logs| logs.lines().count() == 3);
-    until("it has ended", || state(&agent, "retry"), |state| state == "exited");
+    until("the retries are exhausted", || agent.must(&["logs", "retry"]), |logs| logs.lines().count() == 3);
+    until("the container has exited", || state(&agent, "retry"), |state| state == "exited");
     assert_eq!(inspect(&agent, "retry")["summary"]["state"]["restartCount"], 2);
     let always = ["run", "-d", "--name", "always", "--restart", "always", "busybox"];
     agent.must(&[&always[..], &["sh", "-c", "sleep 0.1"]].concat());
     until(
-        "it comes back",
+        "the container restarts twice",
         || inspect(&agent, "always")["summary"]["state"]["restartCount"].clone(),
         |count| count.as_u64() >= Some(2),
     );
@@ -632,9 +635,9 @@ fn restarts_health_and_the_kernels_killer() {
     let ill = ["--health-retries", "2", "--name", "ill", "busybox", "sleep", "1000"];
     agent.must(&[&["run", "-d"][..], &check, &ill].concat());
     let health = || inspect(&agent, "ill")["summary"]["state"]["health"].clone();
-    until("it is ill", health, |health| *health == "HEALTH_UNHEALTHY");
+    until("the container is unhealthy", health, |health| *health == "HEALTH_UNHEALTHY");
     agent.must(&["exec", "ill", "sh", "-c", "mkdir -p /tmp && touch /tmp/well"]);
-    until("it is well", health, |health| *health == "HEALTH_HEALTHY");
+    until("the container is healthy", health, |health| *health == "HEALTH_HEALTHY");
     let eat = "x=$(head -c 200000000 /dev/zero | tr '\\0' x)";
     let killed = agent.ctl(&["run", "--name", "eater", "-m", "20m", "busybox", "sh", "-c", eat]);
     assert_ne!(killed.code, 0, "{killed:#?}");
@@ -642,7 +645,7 @@ fn restarts_health_and_the_kernels_killer() {
 }
 
 #[test]
-fn single_containers_outlive_a_killed_agent() {
+fn standalone_containers_survive_agent_crash() {
     let _turn = turn();
     if skip() {
         return;
@@ -660,7 +663,7 @@ fn single_containers_outlive_a_killed_agent() {
         .spawn()
         .unwrap();
     until(
-        "it is followed",
+        "the follower receives output",
         || fs::read_to_string(&followed).unwrap(),
         |text| text.contains("line 1"),
     );
@@ -668,12 +671,12 @@ fn single_containers_outlive_a_killed_agent() {
     let brief = || fs::read_dir(agent.dir().join("run/containers")).unwrap().count();
     assert!(brief() > 0);
     agent.restart();
-    assert_eq!(inspect(&agent, "talker")["summary"]["state"]["pid"], pid, "the same process");
-    until("the other's end is known", || state(&agent, "brief"), |state| state == "exited");
+    assert_eq!(inspect(&agent, "talker")["summary"]["state"]["pid"], pid, "the container should not have restarted");
+    until("the short-lived container's exit is recorded", || state(&agent, "brief"), |state| state == "exited");
     assert_eq!(inspect(&agent, "brief")["summary"]["state"]["exitCode"], 8);
     let count = |agent: &Agent| agent.must(&["logs", "talker"]).lines().count();
     let seen = count(&agent);
-    until("it talks on", || count(&agent), |now| *now > seen);
+    until("the container keeps logging", || count(&agent), |now| *now > seen);
     let logs = agent.must(&["logs", "talker"]);
     for (number, line) in logs.lines().enumerate() {
         assert_eq!(line, format!("line {}", number + 1), "no line is lost");
@@ -684,24 +687,24 @@ fn single_containers_outlive_a_killed_agent() {
     agent.restart();
     let last = count(&agent);
     until(
-        "whoever follows has all",
+        "the follower catches up",
         || fs::read_to_string(&followed).unwrap().lines().count(),
         |lines| *lines > last,
     );
     agent.must(&["rm", "-f", "talker", "brief"]);
-    assert!(follower.wait().unwrap().success(), "following ends with the container");
+    assert!(follower.wait().unwrap().success(), "the follower should exit with the container");
     for (number, line) in fs::read_to_string(&followed).unwrap().lines().enumerate() {
         assert_eq!(
             line,
             format!("line {}", number + 1),
-            "followed: nothing is lost or comes twice"
+            "followed lines should not be lost or duplicated"
         );
     }
     assert_eq!(agent.must(&["ps", "-aq"]), "");
 }
 
 #[test]
-fn a_tasks_container_can_be_looked_into_and_not_stopped() {
+fn task_container_can_be_inspected_but_not_removed() {
     let _turn = turn();
     if skip() {
         return;
@@ -721,11 +724,11 @@ fn a_tasks_container_can_be_looked_into_and_not_stopped() {
     let refused = agent.ctl(&["rm", "-f", "app_web.1"]);
     assert!(refused.code == 1 && refused.stderr.contains("ctl service"), "{refused:#?}");
     agent.must(&["stack", "rm", "app"]);
-    assert_eq!(agent.must(&["ps", "-aq"]), "", "nothing of it is left to be seen");
+    assert_eq!(agent.must(&["ps", "-aq"]), "", "no containers should remain");
 }
 
 #[test]
-fn a_tasks_command_is_shown_with_its_images_part() {
+fn task_command_includes_image_defaults() {
     let _turn = turn();
     if skip() {
         return;
@@ -751,7 +754,7 @@ fn a_tasks_command_is_shown_with_its_images_part() {
 }
 
 #[test]
-fn a_paused_container_among_its_processes_does_not_keep_one_alive() {
+fn paused_container_in_shared_pid_namespace_does_not_block_kill() {
     let _turn = turn();
     if skip() {
         return;
@@ -773,7 +776,7 @@ fn a_paused_container_among_its_processes_does_not_keep_one_alive() {
 }
 
 #[test]
-fn a_copy_of_a_container_that_is_removed_meanwhile_is_no_success() {
+fn copy_fails_if_container_is_removed() {
     let _turn = turn();
     if skip() {
         return;

@@ -1,12 +1,14 @@
-//! What fingers know from Docker: shell commands that are run on a real one and on Shoal, side by side. What differs
-//! in exit code or output is a fault, unless `docker/expected.txt` has it, below the reason.
+//! Differential CLI tests that run the same shell commands against Docker and Shoal. Any difference
+//! in exit code or stdout fails, unless `docker/expected.txt` lists the case with a reason.
 //!
-//! A new case is a name and the commands below it, in `docker/cases.txt`; `docker/case.sh` has what it may use. It
-//! prints what was seen, not how it was said, and nothing that is another in each run, such as ids.
+//! To add a case, put its name and commands in `docker/cases.txt`. Helpers are in `docker/case.sh`.
+//! A case should print observed behavior, not message wording or values that vary between runs,
+//! such as IDs.
 //!
-//! `SHOAL_DOCKER_CASES`: only those with one of these words in their names; who names some wants them compared, and
-//! it fails where there is no Docker. `SHOAL_DOCKER_ANSWERS`: a file that keeps Docker's answers. What it has is not
-//! asked again, but for what depends on cgroups.
+//! - `SHOAL_DOCKER_CASES`: runs only cases whose names contain one of these words. If set, a
+//!   missing Docker fails the test instead of skipping it.
+//! - `SHOAL_DOCKER_ANSWERS`: a file that caches Docker's results. Cases that depend on cgroups are
+//!   always rerun.
 
 mod engine;
 mod recorded_output;
@@ -19,17 +21,17 @@ use engine::{Answer, Docker, Engine};
 use recorded_output::Kept;
 use shoal_tests::{Agent, skip, turn};
 
-/// A name, and the commands.
+/// A test case's name and shell commands.
 type Case = (&'static str, &'static str);
 
-/// Engines of each kind at the most. Cases share names and ports, so that one engine has one at a time; most wait for
-/// something.
+/// Maximum number of engines of each kind. Cases reuse names and ports, so each engine runs one
+/// case at a time, mostly waiting.
 const LANES: usize = 2;
-/// So many cases are worth the start of one more engine.
+/// Number of cases that justifies starting another engine.
 const WORTH_ONE: usize = 10;
-/// How often Docker is asked again where its answer is not the one that it should be.
+/// Maximum retries when Docker returns an unexpected result.
 const AGAIN: usize = 2;
-/// Cases whose times are told.
+/// Number of slowest cases to report.
 const SLOWEST: usize = 5;
 const CASES: &str = include_str!("docker/cases.txt");
 const EXPECTED: &str = include_str!("docker/expected.txt");
@@ -53,7 +55,7 @@ fn engine_of(agent: &Agent) -> Engine {
     Engine::new(&agent.dir().join("cases"), &command)
 }
 
-/// A root file system, and images of it that have settings.
+/// Imports the rootfs archive as several images with different configurations.
 fn import(engine: &Engine, root: &str) {
     let app = "-c 'ENV A=1 B=two' -c 'USER web' -c 'WORKDIR /srv/app' -c 'VOLUME /data' -c 'CMD [\"sh\"]'";
     let imported = engine.run(&format!(
@@ -63,7 +65,7 @@ fn import(engine: &Engine, root: &str) {
     assert_eq!(imported.code, Some(0), "{imported:?}");
 }
 
-/// The answers to the cases, which each engine takes the next of.
+/// Distributes the cases across `engines` and returns the results in case order.
 fn ask(engines: &[Engine], cases: &[Case]) -> Vec<Answer> {
     let next = AtomicUsize::new(0);
     let answers = Mutex::new(BTreeMap::new());
@@ -90,7 +92,7 @@ fn fingers_that_know_docker_are_right() {
         return;
     }
     let (cases, mut kept) = (cases(), Kept::open());
-    assert!(!cases.is_empty(), "no case has a name with one of these words");
+    assert!(!cases.is_empty(), "no case matches SHOAL_DOCKER_CASES");
     let open: Vec<Case> =
         cases.iter().filter(|case| kept.answer(case).is_none()).copied().collect();
     let daemons: Option<Vec<Docker>> = (0..lanes(&open)).map(|_| Docker::start()).collect();
@@ -110,14 +112,15 @@ fn fingers_that_know_docker_are_right() {
     let mut docker = docker.into_iter();
     let mut docker: Vec<Answer> = cases
         .iter()
-        .map(|case| kept.answer(case).or_else(|| docker.next()).expect("it was asked"))
+        .map(|case| kept.answer(case).or_else(|| docker.next()).expect("every uncached case was run"))
         .collect();
     let expected: BTreeSet<&str> = EXPECTED.lines().filter(|line| !line.starts_with('#')).collect();
-    // Docker has races of its own, and orders that are another each time. Shoal is asked once: its races are faults.
+    // Retry Docker, which has races and nondeterministic ordering. Shoal gets no retries, because
+    // its races are bugs.
     for (((name, commands), docker), shoal) in cases.iter().zip(&mut docker).zip(&shoal) {
         for engine in engines[0].iter().cycle().take(AGAIN) {
             if docker.is_as(shoal) == expected.contains(name) {
-                eprintln!("--- {name}: Docker is asked again, after {docker}");
+                eprintln!("--- {name}: retrying on Docker after result {docker}");
                 *docker = engine.answer(name, commands);
             }
         }
@@ -129,23 +132,23 @@ fn fingers_that_know_docker_are_right() {
     for (((name, commands), docker), shoal) in cases.into_iter().zip(docker).zip(shoal) {
         let is_same = docker.is_as(&shoal);
         let what = match (is_same, expected.contains(name)) {
-            _ if shoal.is_misspelt() => "a shell can't read it",
-            (true, true) => "the same again: take it from expected.txt",
+            _ if shoal.is_misspelt() => "invalid shell commands",
+            (true, true) => "now matches Docker; remove it from expected.txt",
             (false, false) => "differs",
             (true, false) | (false, true) => continue,
         };
         wrong += &format!("--- {name}: {what}\n{commands}\nDocker: {docker}\nShoal: {shoal}\n");
     }
-    // They end first: else the cases stand before thousands of lines of their logs, and are cut from any excerpt.
+    // Stop the agents before asserting, so that their logs do not bury the failed cases.
     for log in agents.into_iter().map(|agent| agent.log()) {
         log.lines().filter(|line| !line.contains(" INFO ")).for_each(|line| eprintln!("{line}"));
     }
     assert!(wrong.is_empty(), "{wrong}");
 }
 
-/// Those of podman and skopeo where they are installed.
+/// Also covers Podman and skopeo if they are installed.
 #[test]
-fn archives_go_to_other_engines_and_back() {
+fn image_archives_round_trip_through_other_engines() {
     let _turn = turn();
     if skip() {
         return;
@@ -159,13 +162,13 @@ fn archives_go_to_other_engines_and_back() {
     assert_eq!(done.code, Some(0), "{done}");
 }
 
-/// Only by `make dockerfiles`, which makes their bases and packages.
+/// Runs only under `make dockerfiles`, which prepares the base images and packages.
 #[test]
-fn projects_are_the_same_images_whoever_builds_them() {
+fn projects_build_identically_across_engines() {
     const MIRROR: &str = "203.0.113.9";
     let _turn = turn();
     let Ok(made) = std::env::var("SHOAL_DOCKERFILES") else { return };
-    let (agent, docker) = (Agent::start(), Docker::start().expect("it is compared with"));
+    let (agent, docker) = (Agent::start(), Docker::start().expect("Docker is required for this comparison"));
     let (mirror, served) = (format!("{MIRROR}:8000"), format!("{made}/mirror"));
     let serve = ["httpd", "-f", "-p", &mirror, "-h", &served];
     let _mirrors =
@@ -176,7 +179,7 @@ fn projects_are_the_same_images_whoever_builds_them() {
         folder.path().display()
     );
     let projects = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/docker/projects");
-    // What podman mounts goes with it.
+    // A separate mount namespace cleans up Podman's mounts on exit.
     let mut compare = docker.host.command("unshare");
     compare.args(["-m", "bash", &format!("{projects}/compare.sh")]).current_dir(folder.path());
     compare.env("X", engine_of(&agent).program()).env("D", docker.engine().program());
@@ -184,7 +187,7 @@ fn projects_are_the_same_images_whoever_builds_them() {
     assert!(compare.status().unwrap().success(), "see above");
 }
 
-/// All of them together are to take two minutes at the most.
+/// Lists the slowest cases, to help keep the suite under two minutes.
 fn slowest(cases: &[Case], docker: &[Answer], shoal: &[Answer]) -> String {
     let took = docker.iter().zip(shoal).map(|(docker, shoal)| docker.took.max(shoal.took));
     let mut took: Vec<_> = took.zip(cases).map(|(took, (name, _))| (took, *name)).collect();

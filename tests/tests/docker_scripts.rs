@@ -1,18 +1,18 @@
-//! What scripts that were written for Docker do, and what they read.
+//! Tests the commands and output formats that scripts written for Docker rely on.
 
 #![allow(clippy::unwrap_used)]
 
 use shoal_tests::{Agent, skip, turn};
 
 #[test]
-fn scripts_written_for_docker_find_what_they_look_for() {
+fn output_is_compatible_with_docker_scripts() {
     let _turn = turn();
     if skip() {
         return;
     }
     let agent = Agent::start();
     agent.import_busybox();
-    // All behind the image is the command's, also what looks like an option.
+    // Arguments after the image belong to the command, even if they look like options.
     assert_eq!(
         agent.must(&["run", "--rm", "--entrypoint", "sh", "busybox", "-c", "echo $0", "--rm"]),
         "--rm\n"
@@ -83,7 +83,7 @@ fn scripts_written_for_docker_find_what_they_look_for() {
     agent.must(&[&run[..], &["busybox", "sleep", "1000"]].concat());
     assert!(agent.must(&["port", "open"]).starts_with("90/tcp -> 0.0.0.0:"));
     agent.must(&["rm", "-f", "open"]);
-    // Sizes, and what another has mounted.
+    // Sizes and --volumes-from.
     agent.must(&["exec", "web", "dd", "if=/dev/zero", "of=/big", "bs=1024", "count=64"]);
     assert_eq!(agent.must(&["inspect", "-s", "-f", "{{ge .SizeRw 65536}}", "web"]), "true\n");
     agent.must(&["exec", "web", "sh", "-c", "echo kept >/data/file; echo own >/own/file"]);
@@ -94,16 +94,16 @@ fn scripts_written_for_docker_find_what_they_look_for() {
     assert_eq!(shown, "kept\nown\nro\n");
     let table = agent.must(&["system", "df", "--format", "{{.Type}} {{.TotalCount}} {{.Active}}"]);
     assert_eq!(table, "Images 1 1\nContainers 1 1\nLocal Volumes 2 2\nBuild Cache 0 0\n");
-    // Those that are there are shown when one is not.
+    // Existing objects are printed even if another is missing.
     let some = agent.ctl(&["inspect", "-f", "{{.Name}}", "web", "nosuch", "data"]);
     assert_eq!((some.code, some.stdout.as_str()), (1, "/web\ndata\n"), "{some:#?}");
     assert!(some.stderr.contains("no such object: nosuch"), "{some:#?}");
-    // Near names.
+    // Suggestions and completion.
     let near = agent.ctl(&["logs", "wbe"]);
     assert!(near.stderr.contains("did you mean web?"), "{near:#?}");
     let names = agent.must(&["complete", "--", "stop", "w"]);
     assert_eq!(names, "web\n");
-    // What another container has does not go with the one that it was made for.
+    // `rm -v` keeps an anonymous volume that another container uses.
     let run = ["run", "-d", "--name", "backup", "--volumes-from", "web", "--stop-timeout", "0"];
     agent.must(&[&run[..], &["busybox", "sleep", "1000"]].concat());
     agent.must(&["rm", "-f", "-v", "web"]);

@@ -1,4 +1,5 @@
-//! Real agents. All tests of them are one program, so that it is linked once: a new file here is a module of it.
+//! End-to-end tests with real agents. They form one binary to save link time, so add each new file
+//! as a module here.
 
 #![allow(clippy::unwrap_used)]
 
@@ -28,7 +29,7 @@ fn client_on_a_host() {
     shoal_tests::client::run();
 }
 
-/// Cargo looks for no tests in this folder itself (`autotests`): what is listed nowhere would never run.
+/// Test auto-discovery (`autotests`) is disabled, so an unlisted file would never run.
 #[test]
 fn every_file_is_listed() {
     let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));

@@ -1,4 +1,4 @@
-//! Several managers: joining, losing, replacing and rescuing them.
+//! Multi-manager tests: joining, failover, replacement and disaster recovery.
 
 #![allow(clippy::unwrap_used)]
 
@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use shoal_tests::{Agent, Managers, Registry, skip, turn, until};
 
-/// A write that a manager takes at once or after an election.
+/// Sets a node label through `agent` and returns whether the write succeeded, possibly after an
+/// election.
 fn write(agent: &Agent, value: &str) -> bool {
     agent.ctl(&["node", "update", "--label-add", &format!("key={value}"), "m1"]).code == 0
 }
@@ -18,7 +19,7 @@ fn read(agent: &Agent) -> String {
 }
 
 #[test]
-fn every_manager_takes_writes_and_none_reads_old_values() {
+fn all_managers_accept_writes_without_stale_reads() {
     let _turn = turn();
     if skip() {
         return;
@@ -35,7 +36,7 @@ fn every_manager_takes_writes_and_none_reads_old_values() {
     }
     let worker = cluster.workers[0].ctl(&["node", "ls"]);
     assert!(
-        worker.code == 1 && worker.stderr.contains("ask on a manager (192.0.2."),
+        worker.code == 1 && worker.stderr.contains("run this command on a manager (192.0.2."),
         "{worker:#?}"
     );
     cluster.deploy(&cluster.managers[2], 4);
@@ -44,7 +45,7 @@ fn every_manager_takes_writes_and_none_reads_old_values() {
         || cluster.places(&cluster.managers[1]),
         |places| places.len() == 4 && places.values().all(|count| *count == 1),
     );
-    // Logs come over the leader's sessions, whoever is asked.
+    // Every manager can serve logs, which arrive over the leader's sessions.
     for manager in &cluster.managers {
         manager.must(&["service", "logs", "app_web"]);
     }
@@ -52,7 +53,7 @@ fn every_manager_takes_writes_and_none_reads_old_values() {
 }
 
 #[test]
-fn the_leader_is_killed_and_another_takes_over() {
+fn fails_over_when_leader_is_killed() {
     let _turn = turn();
     if skip() {
         return;
@@ -70,11 +71,11 @@ fn the_leader_is_killed_and_another_takes_over() {
     println!("written {:.2} s after the leader was killed", lost.elapsed().as_secs_f64());
     assert_eq!(read(&cluster.managers[(leader + 2) % 3]), "after");
     until(
-        "its tasks run elsewhere",
+        "the old leader's tasks are rescheduled",
         || cluster.places(&cluster.managers[other]),
         |places| places.values().sum::<usize>() == 6 && places.len() == 2,
     );
-    println!("tasks elsewhere after {:.2} s", lost.elapsed().as_secs_f64());
+    println!("tasks rescheduled after {:.2} s", lost.elapsed().as_secs_f64());
     cluster.managers[leader].restart();
     cluster.until_whole();
     assert_eq!(read(&cluster.managers[leader]), "after");
@@ -82,7 +83,7 @@ fn the_leader_is_killed_and_another_takes_over() {
 }
 
 #[test]
-fn a_leader_that_is_cut_off_gives_up_and_stops_what_is_no_longer_its_own() {
+fn partitioned_leader_steps_down_and_stops_stale_tasks() {
     let _turn = turn();
     if skip() {
         return;
@@ -99,11 +100,11 @@ fn a_leader_that_is_cut_off_gives_up_and_stops_what_is_no_longer_its_own() {
     }
     println!("written {:.2} s after the leader was cut off", cut.elapsed().as_secs_f64());
     until(
-        "its tasks run elsewhere",
+        "the old leader's tasks are rescheduled",
         || cluster.places(&cluster.managers[other]),
         |places| places.values().sum::<usize>() == 6 && places.len() == 2,
     );
-    println!("tasks elsewhere after {:.2} s", cut.elapsed().as_secs_f64());
+    println!("tasks rescheduled after {:.2} s", cut.elapsed().as_secs_f64());
     let alone = &cluster.managers[leader];
     assert!(!write(alone, "lost"));
     let refused = alone.ctl(&["node", "ls"]);
@@ -115,7 +116,7 @@ fn a_leader_that_is_cut_off_gives_up_and_stops_what_is_no_longer_its_own() {
     cluster.switch.plug(host, true);
     let healed = Instant::now();
     until(
-        "it stops what it had",
+        "the old leader stops its stale tasks",
         || alone.must(&["ps", "-q"]).lines().count(),
         |count| *count == 0,
     );
@@ -125,13 +126,13 @@ fn a_leader_that_is_cut_off_gives_up_and_stops_what_is_no_longer_its_own() {
     cluster.managers[other].must(&["stack", "rm", "app"]);
 }
 
-/// A node's part among the managers.
+/// Returns a node's manager status, as reported by `asked`.
 fn part(cluster: &Managers, asked: &Agent, name: &str) -> String {
     cluster.nodes(asked).get(name).map(|node| node.manager.clone()).unwrap_or_default()
 }
 
 #[test]
-fn nodes_are_promoted_and_demoted_and_the_quorum_is_kept() {
+fn promotion_and_demotion_preserve_quorum() {
     let _turn = turn();
     if skip() {
         return;
@@ -142,49 +143,49 @@ fn nodes_are_promoted_and_demoted_and_the_quorum_is_kept() {
     assert!(only.code == 1 && only.stderr.contains("is the only manager"), "{only:#?}");
     first.must(&["node", "promote", "w1", "w2"]);
     for name in ["w1", "w2"] {
-        until("it is a manager", || part(&cluster, first, name), |part| part == "REACHABLE");
+        until("the promoted node is a reachable manager", || part(&cluster, first, name), |part| part == "REACHABLE");
     }
-    until("it answers itself", || write(&cluster.workers[0], "promoted"), |done| *done);
+    until("the promoted node accepts writes", || write(&cluster.workers[0], "promoted"), |done| *done);
     assert_eq!(read(&cluster.workers[1]), "promoted");
-    // With one of three down, neither of the others can go; the one that is down can.
+    // With one of three managers down, only that manager can be removed without losing quorum.
     cluster.workers[1].end("-9");
-    until("it is down", || part(&cluster, first, "w2"), |part| part == "UNREACHABLE");
+    until("w2 is unreachable", || part(&cluster, first, "w2"), |part| part == "UNREACHABLE");
     let refused = first.ctl(&["node", "demote", "w1"]);
     assert!(refused.code == 1 && refused.stderr.contains("lose their quorum"), "{refused:#?}");
     let refused = first.ctl(&["node", "rm", "w2"]);
     assert!(refused.code == 1 && refused.stderr.contains("--force"), "{refused:#?}");
     first.must(&["node", "rm", "--force", "w2"]);
-    until("two are left", || cluster.nodes(first), |nodes| nodes.len() == 2);
-    // The leader goes: the other leads before it does.
+    until("two nodes remain", || cluster.nodes(first), |nodes| nodes.len() == 2);
+    // A demoted leader transfers leadership first.
     let leads = |cluster: &Managers| cluster.leader(&cluster.workers[0]);
-    until("the first leads", || leads(&cluster), |leader| *leader == Some(0));
-    // It may be gone before its answer has come: whoever asked is told to look, and to try again.
+    until("m1 is the leader", || leads(&cluster), |leader| *leader == Some(0));
+    // The leader may step down before it responds, in which case the client must retry.
     let demote = || cluster.workers[0].ctl(&["node", "demote", "m1"]);
-    until("it is asked to go", demote, |output| output.code == 0);
-    until("the other leads", || part(&cluster, &cluster.workers[0], "w1"), |part| part == "LEADER");
+    until("the demotion is accepted", demote, |output| output.code == 0);
+    until("w1 is the leader", || part(&cluster, &cluster.workers[0], "w1"), |part| part == "LEADER");
     until(
-        "the first is a worker",
+        "m1 is a worker",
         || {
             let words = cluster.managers[0].ctl(&["node", "ls"]).stderr;
-            assert!(!words.contains("--force-new-cluster"), "nothing is lost: {words}");
+            assert!(!words.contains("--force-new-cluster"), "a demotion should not suggest disaster recovery: {words}");
             words
         },
         |words| words.contains("this node is a worker"),
     );
     assert!(write(&cluster.workers[0], "alone"));
-    assert!(!cluster.managers[0].dir().join("data/raft").exists(), "nothing is left of its log");
-    // It can be one again, and finds everything.
+    assert!(!cluster.managers[0].dir().join("data/raft").exists(), "the Raft log should be deleted");
+    // The node can be promoted again and catches up.
     cluster.workers[0].must(&["node", "promote", "m1"]);
-    until("it is a manager again", || write(&cluster.managers[0], "again"), |done| *done);
+    until("m1 is a manager again", || write(&cluster.managers[0], "again"), |done| *done);
     assert_eq!(read(&cluster.workers[0]), "again");
-    // A stop of its agent changes nothing of its part.
+    // The role survives an agent restart.
     cluster.managers[0].end("-TERM");
     cluster.managers[0].restart();
     assert_eq!(read(&cluster.managers[0]), "again");
 }
 
 #[test]
-fn one_survivor_goes_on_alone_and_the_others_come_back_as_workers() {
+fn force_new_cluster_demotes_lost_managers() {
     let _turn = turn();
     if skip() {
         return;
@@ -216,26 +217,26 @@ fn one_survivor_goes_on_alone_and_the_others_come_back_as_workers() {
     cluster.managers[2].restart();
     assert_eq!(read(&cluster.managers[2]), "before");
     assert!(write(&cluster.managers[2], "after"));
-    println!("writes {:.2} s after it began anew", begun.elapsed().as_secs_f64());
+    println!("first write {:.2} s after --force-new-cluster", begun.elapsed().as_secs_f64());
     until(
-        "the tasks of the lost run elsewhere",
+        "the lost managers' tasks are rescheduled",
         || cluster.places(&cluster.managers[2]),
         |places| places.values().sum::<usize>() == 4 && places.len() == 2,
     );
-    // A lost one that comes back is a worker, and can be a manager again.
+    // A lost manager rejoins as a worker and can be promoted again.
     cluster.managers[0].spawn_again();
     until(
-        "it comes back as a worker",
+        "m1 rejoins as a worker",
         || cluster.managers[0].ctl(&["node", "ls"]).stderr,
         |words| words.contains("this node is a worker"),
     );
     cluster.managers[2].must(&["node", "promote", "m1"]);
-    until("it is a manager again", || write(&cluster.managers[0], "again"), |done| *done);
+    until("m1 is a manager again", || write(&cluster.managers[0], "again"), |done| *done);
     cluster.managers[2].must(&["stack", "rm", "app"]);
 }
 
 #[test]
-fn managers_that_come_back_together_step_down_before_the_one_that_went_on_alone() {
+fn old_majority_steps_down_for_recovered_cluster() {
     let _turn = turn();
     if skip() {
         return;
@@ -248,38 +249,38 @@ fn managers_that_come_back_together_step_down_before_the_one_that_went_on_alone(
     cluster.managers[2].set_flags(&["--name", "m3", "--force-new-cluster"]);
     cluster.managers[2].restart();
     until(
-        "it does all the work",
+        "m3 runs all tasks",
         || cluster.places(&cluster.managers[2]),
         |places| places.len() == 1 && places.get("m3") == Some(&4),
     );
-    // The others come back where they can't hear it, and are most of those that they know.
+    // The other two return while partitioned from m3 and form a quorum of the old membership.
     cluster.switch.plug(3, false);
     cluster.managers[0].spawn_again();
     cluster.managers[1].spawn_again();
     until(
-        "they go on as a second cluster",
+        "the old managers form a second cluster",
         || cluster.places(&cluster.managers[0]),
         |places| places.values().sum::<usize>() == 4 && !places.contains_key("m3"),
     );
     cluster.switch.plug(3, true);
     for old in &cluster.managers[..2] {
         until(
-            "it steps down",
+            "the old manager steps down",
             || old.ctl(&["node", "ls"]).stderr,
             |words| words.contains("this node is a worker") && words.contains("ctl node promote"),
         );
-        assert!(old.log().contains("the cluster goes on without this manager"), "{}", old.log());
+        assert!(old.log().contains("the cluster was recovered without this manager"), "{}", old.log());
     }
     let all = || cluster.managers.iter().map(|one| one.must(&["ps", "-q"]).lines().count()).sum();
-    until("what runs is what is wanted", all, |count: &usize| *count == 4);
-    // That stays so when they start anew; they can be managers again.
+    until("only the desired tasks are running", all, |count: &usize| *count == 4);
+    // The demotion survives a restart, and both can be promoted again.
     for old in 0..2 {
         cluster.managers[old].end("-9");
         cluster.managers[old].restart_worker();
     }
     assert!(cluster.managers[0].ctl(&["node", "ls"]).stderr.contains("this node is a worker"));
     until(
-        "all are there",
+        "all nodes are ready",
         || cluster.nodes(&cluster.managers[2]),
         |nodes| nodes.values().all(|node| node.state == "READY"),
     );
@@ -289,7 +290,7 @@ fn managers_that_come_back_together_step_down_before_the_one_that_went_on_alone(
 }
 
 #[test]
-fn a_backup_begins_the_cluster_on_another_host() {
+fn restores_backup_on_another_host() {
     let _turn = turn();
     if skip() {
         return;
@@ -301,7 +302,7 @@ fn a_backup_begins_the_cluster_on_another_host() {
     let file = file.to_str().unwrap().to_owned();
     cluster.managers[0].must(&["cluster", "backup", &file]);
     let before = cluster.managers[0].must(&["cluster", "join-token", "-q"]);
-    // The host is lost; another one takes its address.
+    // Replace the lost host with a new host at the same address.
     let copy = tempfile::NamedTempFile::new().unwrap();
     std::fs::copy(&file, copy.path()).unwrap();
     let garbage = tempfile::NamedTempFile::new().unwrap();
@@ -312,7 +313,7 @@ fn a_backup_begins_the_cluster_on_another_host() {
     let path = garbage.path().to_str().unwrap();
     let refused = Agent::on(host, &["--restore", path]);
     let output = refused.command().output().unwrap();
-    assert!(String::from_utf8_lossy(&output.stderr).contains("it is no backup"), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("not a cluster backup"), "{output:?}");
     drop(refused);
     let host = cluster.switch.host(1);
     host.announce();
@@ -322,10 +323,10 @@ fn a_backup_begins_the_cluster_on_another_host() {
     restored.import_busybox();
     let node = restored.must(&["node", "inspect", "--format", "api", "m1"]);
     assert!(node.contains("kept"));
-    assert_eq!(restored.must(&["cluster", "join-token", "-q"]), before, "the root is the same");
-    // The worker that was there finds it by itself; what it ran goes on.
+    assert_eq!(restored.must(&["cluster", "join-token", "-q"]), before, "the root CA should be unchanged");
+    // The existing worker reconnects automatically and keeps its tasks.
     until(
-        "the worker is back and does the work",
+        "the worker reconnects and all tasks are running",
         || cluster.places(&restored),
         |places| places.values().sum::<usize>() == 2 && !places.contains_key("m1"),
     );
@@ -338,16 +339,16 @@ fn a_backup_begins_the_cluster_on_another_host() {
     cluster.managers.push(restored);
 }
 
-/// Updates after which a slot's earlier tasks are forgotten.
+/// Number of updates that pushes a slot's first task out of the task history.
 const BEYOND_HISTORY: usize = 7;
 
 #[test]
-fn volumes_without_a_name_outlast_a_backup_that_knows_none_of_their_tasks() {
+fn anonymous_volumes_survive_restore_without_their_tasks() {
     volumes_outlast_a_restore(BEYOND_HISTORY);
 }
 
 #[test]
-fn volumes_without_a_name_outlast_a_backup_that_knows_only_who_made_them() {
+fn anonymous_volumes_survive_restore_with_only_creating_task() {
     volumes_outlast_a_restore(0);
 }
 
@@ -378,7 +379,7 @@ fn volumes_outlast_a_restore(updates_before: usize) {
     let newest = worker.must(&["ps", "-q"]);
     cluster.managers[0].end("-9");
     drop(cluster.managers.remove(0));
-    // Nobody starts it again now.
+    // Without a manager, the task is not replaced.
     cluster.workers[0].must(&["kill", "later"]);
     let host = cluster.switch.host(1);
     host.announce();
@@ -388,10 +389,10 @@ fn volumes_outlast_a_restore(updates_before: usize) {
     let is_backups = |ids: &String| ids.lines().count() == 1 && !newest.contains(ids.trim());
     until("the backup's task runs", || worker.must(&["ps", "-q"]), is_backups);
     let read = || worker.ctl(&["exec", "known", "cat", "/data/file"]).stdout;
-    until("it has its slot's volume", read, |text| text == "known\n");
+    until("the task has its slot's volume", read, |text| text == "known\n");
     restored.must(&["service", "rm", "known"]);
     let volumes = || worker.must(&["volume", "ls", "-q"]);
-    until("that goes with its service", volumes, |all| all.lines().count() == 1);
+    until("the volume is removed with its service", volumes, |all| all.lines().count() == 1);
     let mount = format!("{}:/data", volumes().trim());
     assert_eq!(
         worker.must(&["run", "--rm", "-v", &mount, "busybox", "cat", "/data/file"]),
@@ -401,7 +402,7 @@ fn volumes_outlast_a_restore(updates_before: usize) {
 }
 
 #[test]
-fn a_locked_manager_needs_its_key_and_its_containers_go_on() {
+fn locked_manager_needs_key_and_keeps_containers_running() {
     let _turn = turn();
     if skip() {
         return;
@@ -429,21 +430,21 @@ fn a_locked_manager_needs_its_key_and_its_containers_go_on() {
     let refused = manager.ctl(&["node", "ls"]);
     assert!(refused.stderr.contains("this manager is locked"), "{refused:#?}");
     let wrong = manager.ctl(&["cluster", "unlock", &old]);
-    assert!(wrong.code == 1 && wrong.stderr.contains("is not the one"), "{wrong:#?}");
+    assert!(wrong.code == 1 && wrong.stderr.contains("wrong unlock key"), "{wrong:#?}");
     let odd = manager.ctl(&["cluster", "unlock", "SWMKEY-1-abc"]);
-    assert!(odd.stderr.contains("that is no unlock key"), "{odd:#?}");
+    assert!(odd.stderr.contains("invalid unlock key"), "{odd:#?}");
     manager.must(&["cluster", "unlock", &key]);
     assert_eq!(read(manager), "locked");
     // A backup of a locked cluster needs the key too.
     let host = cluster.switch.host(5);
     let sealed = Agent::on(host, &["--restore", backup.to_str().unwrap()]);
     let output = sealed.command().output().unwrap();
-    assert!(String::from_utf8_lossy(&output.stderr).contains("it is sealed"), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("the backup is encrypted"), "{output:?}");
     drop(sealed);
     let manager = &mut cluster.managers[0];
     manager.must(&["cluster", "update", "--autolock=false"]);
     until(
-        "the key is open again",
+        "the key is unsealed",
         || std::fs::read_to_string(manager.dir().join("data/node/raft.key")).unwrap(),
         |text| !text.starts_with("sealed "),
     );
@@ -453,7 +454,7 @@ fn a_locked_manager_needs_its_key_and_its_containers_go_on() {
 }
 
 #[test]
-fn the_root_is_replaced_while_everything_goes_on() {
+fn root_ca_rotation_does_not_disrupt_cluster() {
     let _turn = turn();
     if skip() {
         return;
@@ -462,26 +463,26 @@ fn the_root_is_replaced_while_everything_goes_on() {
     cluster.deploy(&cluster.managers[0], 4);
     let before = cluster.managers[0].running("app");
     let old_token = cluster.managers[0].must(&["cluster", "join-token", "-q"]);
-    // However long it takes, what runs on a node that is away is not replaced.
+    // Keep the offline node's tasks from being rescheduled during the test.
     cluster.managers[0].must(&["cluster", "update", "--node-down-after", "5m"]);
-    // One that is away holds it up, and is named.
+    // An offline node blocks the rotation and is named in the status.
     cluster.workers[0].end("-TERM");
     let root = cluster.managers[0].must(&["cluster", "ca", "rotate", "--detach"]);
     until(
-        "all others trust both roots",
+        "all other nodes trust both root CAs",
         || cluster.managers[1].ctl(&["cluster", "ca"]).stderr,
         |words| words.contains("waiting for w1") && !words.contains('m'),
     );
     assert!(write(&cluster.managers[2], "meanwhile"));
     cluster.workers[0].restart_worker();
     until(
-        "the new root is the only one",
+        "only the new root CA remains",
         || cluster.managers[1].ctl(&["cluster", "ca"]),
         |answer| answer.stderr.is_empty() && answer.stdout == root,
     );
-    assert_eq!(cluster.managers[0].running("app"), before, "no task has noticed");
+    assert_eq!(cluster.managers[0].running("app"), before, "no task should have restarted");
     cluster.until_whole();
-    // Everyone comes back with what they have now.
+    // All nodes restart with their new certificates.
     for agent in cluster.managers.iter_mut().chain(&mut cluster.workers) {
         agent.end("-9");
     }
@@ -500,14 +501,14 @@ fn the_root_is_replaced_while_everything_goes_on() {
     let stale = Agent::on(cluster.switch.host(7), &flags);
     let output = stale.command().output().unwrap();
     assert!(
-        String::from_utf8_lossy(&output.stderr).contains("is not the cluster that the token is of"),
+        String::from_utf8_lossy(&output.stderr).contains("root certificate does not match the join token"),
         "{output:?}"
     );
     cluster.managers[0].must(&["stack", "rm", "app"]);
 }
 
 #[test]
-fn what_is_fenced_has_its_time_to_start_and_to_stop() {
+fn fencing_lease_covers_slow_start_and_stop() {
     let _turn = turn();
     if skip() {
         return;
@@ -526,11 +527,11 @@ fn what_is_fenced_has_its_time_to_start_and_to_stop() {
     agent.must(&["stack", "deploy", "-f", &agent.file("app.yml", text), "app", "--timeout", "30s"]);
     agent.must(&["node", "update", "--availability", "drain", "m1"]);
     let said = || agent.ctl(&["service", "logs", "app_db"]).stdout;
-    until("it has come to its own end", said, |said| said.contains("saved"));
+    until("the task has shut down gracefully", said, |said| said.contains("saved"));
 }
 
 #[test]
-fn what_is_fenced_and_was_replaced_before_its_start_does_not_start() {
+fn fenced_task_replaced_before_start_never_starts() {
     let _turn = turn();
     if skip() {
         return;
@@ -547,7 +548,7 @@ fn what_is_fenced_and_was_replaced_before_its_start_does_not_start() {
     worker.must(&["push", &image]);
     worker.must(&["rmi", &image]);
 
-    // Its pull holds it up until its node's lease is over.
+    // Stall the pull until the node's lease has expired.
     registry.pause(true);
     let starts = manager.file("starts", "");
     let mount = format!("--mount=type=bind,src={starts},dst=/starts");
@@ -555,24 +556,24 @@ fn what_is_fenced_and_was_replaced_before_its_start_does_not_start() {
     let command = ["sh", "-c", "hostname >>/starts; sleep 1000"];
     manager.must(&[&create[..], &["--stop-grace-period=2s", &mount, &image], &command].concat());
     let tasks = || manager.must(&["service", "ps", "db"]);
-    until("it pulls", tasks, |tasks| tasks.contains("Preparing"));
+    until("the task is pulling its image", tasks, |tasks| tasks.contains("Preparing"));
     cluster.switch.plug(2, false);
     manager.must(&["tag", "busybox", &image]);
     manager.must(&["node", "update", "--availability", "active", "m1"]);
     let started = || std::fs::read_to_string(&starts).unwrap().lines().count();
-    until("another runs in its place", started, |count| *count == 1);
+    until("the replacement task is running", started, |count| *count == 1);
     registry.pause(false);
     let containers = || std::fs::read_dir(worker.dir().join("run/containers")).unwrap().count();
-    until("it waits for a lease", containers, |count| *count == 1);
+    until("the original task is waiting for a lease", containers, |count| *count == 1);
 
     cluster.switch.plug(2, true);
-    until("it has gone", containers, |count| *count == 0);
+    until("the original container is removed", containers, |count| *count == 0);
     assert_eq!(started(), 1, "{}", tasks());
     manager.must(&["service", "rm", "db"]);
 }
 
 #[test]
-fn what_is_fenced_never_runs_twice_not_even_when_the_agent_has_died() {
+fn fenced_task_never_runs_twice_even_after_agent_crash() {
     let _turn = turn();
     if skip() {
         return;
@@ -581,7 +582,7 @@ fn what_is_fenced_never_runs_twice_not_even_when_the_agent_has_died() {
     let must = |cluster: &Managers, args: &[&str]| cluster.managers[0].must(args);
     must(&cluster, &["node", "update", "--availability", "drain", "m1"]);
     let refused = cluster.managers[0].ctl(&["cluster", "update", "--fencing-lease", "1s"]);
-    assert!(refused.code == 1 && refused.stderr.contains("it is from 3s"), "{refused:#?}");
+    assert!(refused.code == 1 && refused.stderr.contains("must be between 3s"), "{refused:#?}");
     must(&cluster, &["cluster", "update", "--fencing-lease", "4s", "--node-down-after", "2s"]);
     let text = "services:\n  db:\n    image: busybox\n    command: sleep 1000\n    \
                 stop_grace_period: 0s\n    x-shoal-fencing: true\n";
@@ -590,22 +591,22 @@ fn what_is_fenced_never_runs_twice_not_even_when_the_agent_has_died() {
     let runs = |agent: &Agent| agent.must(&["ps", "-q"]).lines().count();
     let at = usize::from(runs(&cluster.workers[1]) == 1);
     let host = u8::try_from(at).unwrap() + 2;
-    // Cut off: the other starts it only after this one has stopped it.
+    // During a partition, the replacement starts only after the isolated node has stopped its task.
     cluster.switch.plug(host, false);
-    until("it waits", || must(&cluster, &["stack", "ps", "app"]), |text| text.contains("fencing"));
+    until("the replacement is waiting for fencing", || must(&cluster, &["stack", "ps", "app"]), |text| text.contains("fencing"));
     assert_eq!((runs(&cluster.workers[at]), runs(&cluster.workers[1 - at])), (1, 0));
     until(
-        "it runs elsewhere",
+        "the task runs on the other worker",
         || {
             let both = (runs(&cluster.workers[at]), runs(&cluster.workers[1 - at]));
-            assert_ne!(both, (1, 1), "it runs twice");
+            assert_ne!(both, (1, 1), "the fenced task is running on both workers");
             both
         },
         |both| *both == (0, 1),
     );
     cluster.switch.plug(host, true);
     cluster.until_whole();
-    // The agent dies, its container does not: the shim keeps the time.
+    // If the agent dies, the shim enforces the lease.
     let other = 1 - at;
     cluster.workers[other].end("-9");
     let folder = cluster.workers[other].dir().join("run/containers");
@@ -613,12 +614,12 @@ fn what_is_fenced_never_runs_twice_not_even_when_the_agent_has_died() {
         let folders = std::fs::read_dir(agent.dir().join("run/containers")).unwrap().flatten();
         folders.filter(|entry| !entry.path().join("exit").exists()).count() == 0
     };
-    assert!(!ended(&cluster.workers[other]), "{} runs on", folder.display());
+    assert!(!ended(&cluster.workers[other]), "the container in {} should still be running", folder.display());
     until(
-        "it runs elsewhere",
+        "the task runs on the other worker",
         || {
             let both = (!ended(&cluster.workers[other]), runs(&cluster.workers[at]) == 1);
-            assert_ne!(both, (true, true), "it runs twice");
+            assert_ne!(both, (true, true), "the fenced task is running on both workers");
             both
         },
         |both| *both == (false, true),

@@ -1,5 +1,5 @@
-//! Volumes on servers of NFS and SMB: the kernel's and Samba, which serve the first network namespace and are set up with files in /etc.
-//! So only scripts/vm.sh runs this, in a machine of its own.
+//! Tests NFS and SMB volumes against the kernel NFS server and Samba. These servers use the initial
+//! network namespace and files in /etc, so the test runs only in a VM, through scripts/vm.sh.
 
 #![allow(clippy::unwrap_used)]
 
@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use shoal_tests::{Agent, patience, turn, until};
 
 const SERVE: &str = include_str!("network_volumes/serve.sh");
-/// Of the servers, on their link to the agent's host.
+/// Address of the servers on the veth pair to the agent's host.
 const SERVERS: &str = "198.51.100.1";
-/// In options its comma is said twice.
+/// SMB password. Its comma must be doubled in mount options.
 const PASSWORD: &str = "s3cret,word";
 
 const STACK: &str = r#"
@@ -32,12 +32,12 @@ volumes:
 "#;
 
 fn run(program: &str, args: &[&str]) {
-    // What goes on in the background keeps them open.
+    // Do not capture output, because the daemons would keep the pipes open.
     let status = Command::new(program).args(args).stdin(Stdio::null()).status().unwrap();
     assert!(status.success(), "{program} {args:?}: {status}");
 }
 
-/// An agent whose host reaches the servers of these files.
+/// Exports `files` over NFS and SMB, and starts an agent that can reach the servers.
 fn served(files: &Path) -> Agent {
     let agent = Agent::prepare();
     let namespace = agent.host.namespace();
@@ -54,7 +54,7 @@ fn served(files: &Path) -> Agent {
     agent
 }
 
-/// The volumes that are mounted on the node.
+/// Returns the mountinfo lines of the node's mounted volumes.
 fn mounted(agent: &Agent) -> Vec<String> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
     let volumes = agent.dir().join("data/volumes").display().to_string();
@@ -69,7 +69,7 @@ fn create(agent: &Agent, name: &str, kind: &str, device: &str, options: &str) {
 
 #[test]
 #[ignore = "it needs servers of NFS and SMB in a machine of their own: scripts/vm.sh volumes"]
-fn volumes_are_on_servers() {
+fn nfs_and_smb_volumes() {
     let _turn = turn();
     let files = tempfile::tempdir().unwrap();
     let agent = served(files.path());
@@ -114,7 +114,7 @@ fn single_containers_have_them_too(agent: &Agent, files: &Path) {
     create(agent, "part", "nfs", ":/part", "addr=198.51.100.1,nfsvers=4.2");
     let read = ["run", "--rm", "-v", "part:/d", "busybox", "cat", "/d/page"];
     assert_eq!(agent.must(&read), "of nfs/part/page\n");
-    // A copy has it for as long as it takes.
+    // The volume is mounted only for the duration of a copy.
     agent.must(&["create", "--name", "model", "-v", "part:/d", "busybox"]);
     until("nothing is mounted", || mounted(agent), Vec::is_empty);
     let page = agent.file("page", "copied");
@@ -127,22 +127,22 @@ fn single_containers_have_them_too(agent: &Agent, files: &Path) {
 fn what_is_refused_is_said(agent: &Agent) {
     let four = "addr=files,nfsvers=4";
     for (name, kind, device, options, words) in [
-        ("no-export", "nfs", ":/nothing", four, "the server has nothing there for this node"),
-        ("no-option", "nfs", ":/", &format!("{four},speed=9"), "o: speed is no option of nfs"),
-        ("no-version", "nfs", ":/", "addr=files", "from 198.51.100.1:111, the rpcbind of NFS 3"),
+        ("no-export", "nfs", ":/nothing", four, "the server does not export this path to this node"),
+        ("no-option", "nfs", ":/", &format!("{four},speed=9"), "o: speed is not a valid nfs option"),
+        ("no-version", "nfs", ":/", "addr=files", "to 198.51.100.1:111 (rpcbind for NFS 3"),
         (
             "no-share",
             "cifs",
             "//files/nothing",
             "username=files,password=s3cret,,word",
-            "has nothing there",
+            "does not export this path",
         ),
         (
             "no-user",
             "cifs",
             "//files/share",
             "username=files,password=s3cret",
-            "or the user or password",
+            "or rejected the user or password",
         ),
     ] {
         create(agent, name, kind, device, options);
@@ -153,7 +153,7 @@ fn what_is_refused_is_said(agent: &Agent) {
     }
     let missing = agent.file("missing.yml", &STACK.replace("addr=files", "addr=198.51.100.9"));
     let refused = agent.ctl(&["stack", "deploy", "-f", &missing, "--timeout", "300s", "missing"]);
-    let words = "no answer from 198.51.100.9:";
+    let words = "cannot connect to 198.51.100.9:";
     assert!(refused.code == 1 && refused.stderr.contains(words), "{refused:#?}");
     agent.must(&["stack", "rm", "missing"]);
 }

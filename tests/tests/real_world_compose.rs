@@ -1,7 +1,8 @@
-//! Compose files of popular applications, and one with what these do without: what their containers see is what
-//! the files' resolved model says, on one node and on several.
+//! Deploys the compose files of popular applications, plus one file for the attributes that they do
+//! not use. Verifies that each container matches the resolved model, on one node and on several.
 //!
-//! `SHOAL_FIELD=1` deploys all of them (`make field`), else it is a share that has most attributes.
+//! `SHOAL_FIELD=1` (`make field`) deploys all files. By default, only a subset that covers most
+//! attributes is deployed.
 
 mod compare;
 mod container;
@@ -23,11 +24,11 @@ use container::{Container, Peers, command_of};
 use project::Project;
 use stub_image::Programs;
 
-/// Those that are deployed at the same time: more would wait for each other's processor time.
+/// Maximum number of projects deployed concurrently, to limit CPU contention.
 const AT_ONCE: usize = 5;
-/// Attributes with tests of their own: these need a disk, or leave a group behind (`attributes`).
+/// Attributes tested in `attributes` instead, because they need a disk or leave a cgroup behind.
 const ELSEWHERE: [&str; 2] = ["blkio_config", "cgroup_parent"];
-/// What the usual run takes.
+/// Projects deployed by default.
 const SHARE: [&str; 6] = [
     "01-nextcloud-aio",
     "09-traefik-swarm",
@@ -37,7 +38,7 @@ const SHARE: [&str; 6] = [
     "rest",
 ];
 
-/// A vendor's description of a device, where every agent looks for it; gone with the test.
+/// A CDI device spec installed in /var/run/cdi and removed on drop.
 struct Device(PathBuf);
 
 impl Device {
@@ -61,7 +62,8 @@ impl Drop for Device {
     }
 }
 
-/// The files, as the tests of those who read them have them (compose/tests/corpus/README.md), and the rest.
+/// Unpacks the applications from the compose corpus (compose/tests/corpus/README.md), adds the
+/// `rest` project, and returns the selected directories.
 fn unpack(into: &Path) -> Vec<PathBuf> {
     let own = Path::new(env!("CARGO_MANIFEST_DIR"));
     let archive = own.join("../compose/tests/corpus/corpus.tar.zst");
@@ -83,7 +85,7 @@ fn unpack(into: &Path) -> Vec<PathBuf> {
     folders
 }
 
-/// Each with those that want nothing of what it has.
+/// Groups projects into batches whose resource claims do not conflict.
 fn rounds(projects: Vec<Project>) -> Vec<Vec<Project>> {
     let mut rounds: Vec<(BTreeSet<String>, Vec<Project>)> = Vec::new();
     for project in projects {
@@ -118,7 +120,7 @@ fn is_for_managers(model: &Value) -> bool {
     constraints.any(|text| text.replace(' ', "") == "node.role==manager")
 }
 
-/// What of the project is not as its model has it.
+/// Deploys the project and returns how its containers differ from the model.
 fn differences(agents: &[&Agent], project: &Project) -> Vec<String> {
     let agent = agents[0];
     if let Err(error) = project.deploy(agent) {
@@ -134,7 +136,7 @@ fn differences(agents: &[&Agent], project: &Project) -> Vec<String> {
             _ => model["scale"].as_u64().unwrap_or(1),
         };
         if tasks.len() as u64 != replicas {
-            wrong.push(format!("{service}: {} tasks run, and not {replicas}", tasks.len()));
+            wrong.push(format!("{service}: {} tasks are running, expected {replicas}", tasks.len()));
         }
         for (task, first) in tasks {
             let (first, pid) = (*first, command_of(*first));
@@ -175,7 +177,7 @@ fn compare(nodes: u8) {
 }
 
 #[test]
-fn containers_see_what_the_model_says_on_one_node() {
+fn containers_match_model_on_one_node() {
     let _turn = turn();
     if !skip() {
         compare(1);
@@ -183,27 +185,27 @@ fn containers_see_what_the_model_says_on_one_node() {
 }
 
 #[test]
-fn containers_see_what_the_model_says_on_three_nodes() {
+fn containers_match_model_on_three_nodes() {
     let _turn = turn();
     if !skip() {
         compare(3);
     }
 }
 
-/// An attribute that the cluster takes is in one of the files.
+/// Every supported attribute must appear in at least one file.
 #[test]
-fn no_attribute_is_left_out() {
+fn every_supported_attribute_is_covered() {
     let folder = tempfile::tempdir().unwrap();
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/compose.md");
     let page = fs::read_to_string(page).unwrap();
     let services = page.split("\n## ").find(|part| part.starts_with("Services\n")).unwrap();
     let rows = services.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
-    // Of what is not taken it does not say what it does.
+    // Unsupported attributes have an empty description.
     let taken = rows.filter(|(_, rest)| !rest.starts_with(" |")).map(|(name, _)| name);
     let taken = taken.filter(|name| !ELSEWHERE.contains(name));
     let text: String = unpack_all(folder.path());
     let missing: Vec<_> = taken.filter(|name| !text.contains(&format!("\n    {name}:"))).collect();
-    assert!(missing.is_empty(), "{missing:?} are in no file");
+    assert!(missing.is_empty(), "{missing:?} are not used in any file");
 }
 
 fn unpack_all(into: &Path) -> String {

@@ -1,5 +1,5 @@
-//! Services of every kind on real agents: what docs/services.md says, updates under load, rollbacks,
-//! jobs, secrets, placement.
+//! End-to-end service tests: the examples in docs/services.md, updates under load, rollbacks, jobs,
+//! secrets and placement.
 
 #![allow(clippy::unwrap_used)]
 
@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use shoal_tests::{Agent, Host, Managers, skip, turn, until};
 
-/// Times that suit a test.
+/// Flags that shorten the monitoring periods for tests.
 const QUICK: [&str; 4] = ["--update-monitor", "500ms", "--rollback-monitor", "500ms"];
 
-/// Keys of modes and options that the page has an example of.
+/// Compose keys that must appear in an example in docs/services.md.
 const SHOWN: [&str; 26] = [
     "condition",
     "constraints",
@@ -66,12 +66,12 @@ fn in_state(agent: &Agent, service: &str, state: &str) -> usize {
 }
 
 #[test]
-fn every_example_of_the_page_on_services_works() {
+fn services_doc_examples_deploy() {
     let _turn = turn();
     if skip() {
         return;
     }
-    // What the page says that a node must have.
+    // Labels and resources that the examples require.
     let flags = [
         "--label",
         "disk=ssd",
@@ -138,7 +138,7 @@ fn twenty_updates_under_load_lose_no_request() {
     load.kill().unwrap();
     load.wait().unwrap();
     let answers = fs::read_to_string(&log).unwrap();
-    // The last one may be cut off.
+    // The last line may be truncated.
     let whole = answers.rsplit_once('\n').unwrap().0;
     let failed: Vec<&str> = whole.lines().filter(|code| *code != "200").collect();
     println!("{} requests, {} failed", whole.lines().count(), failed.len());
@@ -148,7 +148,7 @@ fn twenty_updates_under_load_lose_no_request() {
 }
 
 #[test]
-fn what_does_not_come_up_goes_back_or_waits_and_says_why() {
+fn failed_update_pauses_or_rolls_back_with_reason() {
     let _turn = turn();
     if skip() {
         return;
@@ -157,21 +157,21 @@ fn what_does_not_come_up_goes_back_or_waits_and_says_why() {
     agent.import_busybox();
     create(&agent, &["--name", "web", "--replicas", "3"], &["busybox", "sleep", "1000"]);
     let before = tasks(&agent, "web");
-    // An image that is not there.
+    // A missing image.
     let failed = agent.ctl(&["service", "update", "--image", "none:1", "web"]);
     assert!(
-        failed.code == 1 && failed.stderr.contains("is not updated any further"),
+        failed.code == 1 && failed.stderr.contains("update is paused"),
         "{failed:#?}"
     );
-    assert_eq!(in_state(&agent, "web", "RUNNING"), 3, "it has cost no task");
+    assert_eq!(in_state(&agent, "web", "RUNNING"), 3, "all tasks should still be running");
     agent.must(&["service", "rollback", "web"]);
     let after = tasks(&agent, "web");
     let runs = |tasks: &[Value]| -> Vec<String> {
         let running = tasks.iter().filter(|task| task["status"]["state"] == "TASK_STATE_RUNNING");
         running.map(|task| task["id"].to_string()).collect()
     };
-    assert_eq!(runs(&after), runs(&before), "the same tasks");
-    // A command that fails, taken back by itself.
+    assert_eq!(runs(&after), runs(&before), "the tasks should not have been replaced");
+    // A failing command, with automatic rollback.
     let failed = agent.ctl(&[
         "service",
         "update",
@@ -208,7 +208,7 @@ fn what_does_not_come_up_goes_back_or_waits_and_says_why() {
 }
 
 #[test]
-fn jobs_end_and_are_run_again() {
+fn jobs_complete_and_rerun() {
     let _turn = turn();
     if skip() {
         return;
@@ -239,18 +239,18 @@ fn jobs_end_and_are_run_again() {
     ]);
     assert!(failed.code == 1 && failed.stderr.contains("exit code 1"), "{failed:#?}");
     create(&agent, &["--name", "tick", "--schedule", "* * * * *"], &["busybox", "true"]);
-    // At the most a minute.
+    // The schedule fires within a minute.
     let deadline = Instant::now() + Duration::from_secs(75);
     while in_state(&agent, "tick", "COMPLETE") == 0 {
         assert!(Instant::now() < deadline, "{:#?}", inspect(&agent, "tick")["job"]);
         std::thread::sleep(Duration::from_millis(300));
     }
     let wrong = agent.ctl(&["service", "create", "--schedule", "61 * * * *", "busybox", "true"]);
-    assert!(wrong.code == 1 && wrong.stderr.contains("can't be read"), "{wrong:#?}");
+    assert!(wrong.code == 1 && wrong.stderr.contains("invalid schedule"), "{wrong:#?}");
 }
 
 #[test]
-fn secrets_are_in_memory_alone_and_their_new_versions_reach_the_tasks() {
+fn secrets_stay_off_disk_and_updates_reach_tasks() {
     let _turn = turn();
     if skip() {
         return;
@@ -286,8 +286,8 @@ fn secrets_are_in_memory_alone_and_their_new_versions_reach_the_tasks() {
     let page = seen("cat /etc/page");
     assert!(page.starts_with("I am web.1.") && page.contains("with first-secret-value"), "{page}");
     let kept = agent.ctl(&["exec", "web.1", "sh", "-c", "echo x > /run/secrets/token"]);
-    assert_ne!(kept.code, 0, "it can't be written to");
-    // Nowhere on disk: the managers' log and what the agent keeps are looked through.
+    assert_ne!(kept.code, 0, "the secret should be read-only");
+    // The plaintext must not appear in the Raft log or the agent's state.
     let found = agent
         .host
         .run("grep", &["-rl", "first-secret-value", agent.dir().join("data").to_str().unwrap()]);
@@ -300,17 +300,17 @@ fn secrets_are_in_memory_alone_and_their_new_versions_reach_the_tasks() {
     let updated = agent.must(&["secret", "update", "key", &second]);
     assert!(updated.contains("web"), "{updated}");
     until(
-        "the new version is there",
+        "the task has the new secret",
         || agent.ctl(&["exec", "web.1", "cat", "/run/secrets/token"]).stdout,
         |token| token == "second",
     );
-    // Going back brings the old one back, and going back from that the new one.
+    // A rollback restores the old version, and a second rollback restores the new version.
     for wanted in ["first-secret-value", "second"] {
         agent.must(&["service", "rollback", "web"]);
         let token = || agent.ctl(&["exec", "web.1", "cat", "/run/secrets/token"]).stdout;
-        until(&format!("{wanted} is back"), token, |token| token == wanted);
+        until(&format!("{wanted} is restored"), token, |token| token == wanted);
     }
-    // An agent that starts anew has them still.
+    // Secrets survive an agent restart.
     agent.end("-9");
     agent.restart();
     assert_eq!(agent.must(&["exec", "web.1", "cat", "/run/secrets/token"]), "second");
@@ -322,11 +322,11 @@ fn secrets_are_in_memory_alone_and_their_new_versions_reach_the_tasks() {
     let taken = agent.ctl(&["secret", "create", "key", &first]);
     assert!(taken.code == 1 && taken.stderr.contains("ctl secret update key"), "{taken:#?}");
     agent.must(&["service", "rm", "web"]);
-    until("nothing uses it", || agent.ctl(&["secret", "rm", "key"]).code, |code| *code == 0);
+    until("the secret is unused", || agent.ctl(&["secret", "rm", "key"]).code, |code| *code == 0);
 }
 
 #[test]
-fn three_nodes_global_drained_rebalanced_and_placed() {
+fn global_mode_drain_rebalance_and_placement() {
     let _turn = turn();
     if skip() {
         return;
@@ -336,7 +336,7 @@ fn three_nodes_global_drained_rebalanced_and_placed() {
     create(agent, &["--name", "all", "--mode", "global"], &["busybox", "sleep", "1000"]);
     assert_eq!(in_state(agent, "all", "RUNNING"), 3);
     agent.must(&["node", "update", "--availability", "drain", "w2"]);
-    until("it is drained", || in_state(agent, "all", "RUNNING"), |count| *count == 2);
+    until("the node is drained", || in_state(agent, "all", "RUNNING"), |count| *count == 2);
     create(
         agent,
         &["--name", "web", "--replicas", "4", "--update-order", "start-first"],
@@ -353,10 +353,10 @@ fn three_nodes_global_drained_rebalanced_and_placed() {
         });
         running.map(|task| task["serviceName"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
     };
-    until("it has its own again", || on("w2"), |names| names.iter().any(|name| name == "all"));
-    until("one has moved", || on("w2"), |names| names.iter().any(|name| name == "web"));
-    until("its old one has gone", || in_state(agent, "web", "RUNNING"), |count| *count == 4);
-    // What can't be placed says why, and for how many nodes.
+    until("the global task returns to the node", || on("w2"), |names| names.iter().any(|name| name == "all"));
+    until("a task is rebalanced to the node", || on("w2"), |names| names.iter().any(|name| name == "web"));
+    until("the replaced task has stopped", || in_state(agent, "web", "RUNNING"), |count| *count == 4);
+    // An unschedulable task reports the reason and the number of affected nodes.
     let late = agent.ctl(&[
         "service",
         "create",
@@ -385,13 +385,13 @@ fn three_nodes_global_drained_rebalanced_and_placed() {
         "busybox",
         "true",
     ]);
-    assert!(never.code == 1 && never.stderr.contains("no node ever meets both"), "{never:#?}");
+    assert!(never.code == 1 && never.stderr.contains("no node can satisfy both"), "{never:#?}");
     let apart = ["--name", "apart", "--replicas", "3", "--anti-affinity", "apart"];
     create(agent, &apart, &["busybox", "sleep", "1000"]);
     for node in ["m1", "w1", "w2"] {
         assert_eq!(on(node).iter().filter(|name| *name == "apart").count(), 1, "{node}");
     }
-    // A volume's files stay where they are.
+    // A task stays on the node that holds its volume.
     create(
         agent,
         &["--name", "db", "--mount", "type=volume,source=data,target=/data"],
@@ -406,7 +406,7 @@ fn three_nodes_global_drained_rebalanced_and_placed() {
     assert_eq!(filtered.lines().count(), 3);
 }
 
-/// The port that each running task was given, by its id.
+/// Returns the host port of each running task, by task ID.
 fn given_ports(agent: &Agent, service: &str) -> BTreeMap<String, u16> {
     let tasks = tasks(agent, service).into_iter();
     let running = tasks.filter(|task| task["status"]["state"] == "TASK_STATE_RUNNING");
@@ -417,18 +417,19 @@ fn given_ports(agent: &Agent, service: &str) -> BTreeMap<String, u16> {
     running.map(port).collect()
 }
 
-/// Each says its host name, which is the beginning of its id.
+/// Asserts that each port reaches its own task. A task responds with its hostname, which is a
+/// prefix of its ID.
 fn answer_by_themselves(agent: &Agent, ports: &BTreeMap<String, u16>) {
     for (task, port) in ports {
         let own = format!("{}\n", &task[..12]);
         let is_own = |answer: &Option<String>| answer.as_deref() == Some(own.as_str());
-        until("its port is open", || agent.host.get_from_outside(*port, "/name"), is_own);
-        until("on loopback", || agent.host.get_from_loopback(*port, "/name"), is_own);
+        until("the task's port responds externally", || agent.host.get_from_outside(*port, "/name"), is_own);
+        until("the task's port responds on loopback", || agent.host.get_from_loopback(*port, "/name"), is_own);
     }
 }
 
 #[test]
-fn each_task_has_a_host_port_of_its_own_and_keeps_it() {
+fn each_task_keeps_unique_host_port() {
     let _turn = turn();
     if skip() {
         return;
@@ -451,18 +452,18 @@ fn each_task_has_a_host_port_of_its_own_and_keeps_it() {
 
     agent.end("-9");
     let (_, port) = ports.first_key_value().unwrap();
-    assert!(agent.host.get_from_outside(*port, "/name").is_some(), "traffic goes on");
+    assert!(agent.host.get_from_outside(*port, "/name").is_some(), "traffic should continue while the agent is down");
     agent.restart();
-    assert_eq!(given_ports(&agent, "web"), ports, "the same tasks with the same ports");
+    assert_eq!(given_ports(&agent, "web"), ports, "tasks and ports should be unchanged");
     answer_by_themselves(&agent, &ports);
-    // What comes after knows of them.
+    // Later allocations avoid the ports that are in use.
     agent.must(&["service", "scale", "web=4"]);
     let more = given_ports(&agent, "web");
     assert_eq!(more.values().collect::<BTreeSet<_>>().len(), 4, "{more:?}");
     answer_by_themselves(&agent, &more);
     let taken = format!("{port}:80");
     let refused = agent.ctl(&["service", "create", "--publish", &taken, "busybox", "true"]);
-    assert!(refused.code == 1 && refused.stderr.contains("whose node has picked"), "{refused:#?}");
+    assert!(refused.code == 1 && refused.stderr.contains("assigned dynamically to one of its tasks"), "{refused:#?}");
 
     let range = "target=80,published=8100-8101,mode=host";
     create(&agent, &["--name", "few", "--replicas", "2", "--publish", range], &served);
@@ -473,15 +474,15 @@ fn each_task_has_a_host_port_of_its_own_and_keeps_it() {
     agent.must(&["service", "update", "-q", "--force", "few"]);
     let replaced = given_ports(&agent, "few");
     assert!(replaced.keys().all(|task| !few.contains_key(task)), "{replaced:?}");
-    assert_eq!(numbers(&replaced), numbers(&few), "there are no others");
+    assert_eq!(numbers(&replaced), numbers(&few), "the replacements should reuse the port range");
     answer_by_themselves(&agent, &replaced);
     agent.must(&["service", "rm", "few"]);
     let closed = || agent.host.get_from_loopback(8100, "/name");
-    until("its ports are closed", closed, Option::is_none);
+    until("the ports are closed", closed, Option::is_none);
 }
 
 #[test]
-fn a_secret_belongs_to_the_user_of_the_container() {
+fn secret_is_owned_by_container_user() {
     let _turn = turn();
     if skip() {
         return;

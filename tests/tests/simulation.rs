@@ -1,6 +1,8 @@
-//! The control plane over as many seeds as begin within `SHOAL_SECONDS`, from `SHOAL_FIRST_SEED` on, and `SHOAL_SEEDS` at
-//! the most; `make sim` has it optimised, and goes through a thousand. Each failure says its seed;
-//! `SHOAL_FIRST_SEED=SEED SHOAL_SEEDS=1` has it again. Beside it, what seeds find too seldom.
+//! Runs the control plane simulation on up to `SHOAL_SEEDS` seeds, starting at `SHOAL_FIRST_SEED`,
+//! until `SHOAL_SECONDS` have elapsed. `make sim` runs a thousand seeds in an optimized build.
+//!
+//! Reproduce a reported seed with `SHOAL_FIRST_SEED=SEED SHOAL_SEEDS=1`. Scenarios that random
+//! seeds rarely hit have their own tests.
 
 #![allow(clippy::unwrap_used)]
 
@@ -13,16 +15,16 @@ const SEEDS: u64 = 200;
 const SECONDS: u64 = 20;
 
 fn number(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().expect("it is a number"))
+    std::env::var(name).map_or(default, |text| text.parse().expect("environment variable should be a number"))
 }
 
 #[test]
-fn a_manager_that_comes_back_costs_no_leader_its_part() {
+fn restored_manager_does_not_depose_leader() {
     shoal_tests::sim::stale_disk::run();
 }
 
 #[test]
-fn whatever_goes_wrong_the_cluster_keeps_its_word() {
+fn invariants_hold_under_random_faults() {
     let first = number("SHOAL_FIRST_SEED", 1);
     let last = first + number("SHOAL_SEEDS", SEEDS);
     let end = Instant::now() + Duration::from_secs(number("SHOAL_SECONDS", SECONDS));
@@ -50,5 +52,5 @@ fn whatever_goes_wrong_the_cluster_keeps_its_word() {
     });
     println!("seeds {first} to {}", next.into_inner().min(last) - 1);
     let failed = failed.into_inner().unwrap();
-    assert!(failed.is_empty(), "seeds that fail: {failed:?}");
+    assert!(failed.is_empty(), "failing seeds: {failed:?}");
 }

@@ -1,5 +1,4 @@
-//! One agent on one host, from the outside: what a new user does on the first day, and what goes
-//! wrong on the second.
+//! End-to-end tests of a single agent: basic workflows and common failures.
 
 #![allow(clippy::unwrap_used)]
 
@@ -19,7 +18,7 @@ fn deploy_hello(agent: &Agent) {
 }
 
 #[test]
-fn the_example_answers_inside_and_out_and_leaves_nothing() {
+fn hello_example_serves_and_cleans_up() {
     let _turn = turn();
     if skip() {
         return;
@@ -31,12 +30,12 @@ fn the_example_answers_inside_and_out_and_leaves_nothing() {
 
     let whoami = agent.host.get_from_outside(8080, "/whoami").unwrap();
     assert!(whoami.contains(r#""client":"192.0.2.2""#), "the client's address is kept: {whoami}");
-    assert!(whoami.contains(r#""count":1"#), "the counter is called by name: {whoami}");
+    assert!(whoami.contains(r#""count":1"#), "the counter should be reachable by name: {whoami}");
     let replicas: BTreeSet<String> = (0..12)
         .filter_map(|_| agent.host.get_from_outside(8080, "/whoami"))
         .filter_map(|answer| answer.split('"').nth(3).map(str::to_owned))
         .collect();
-    assert_eq!(replicas.len(), 3, "all replicas take part");
+    assert_eq!(replicas.len(), 3, "all replicas should receive requests");
     assert!(agent.host.get_from_loopback(8080, "/").unwrap().contains("Hello from Shoal"));
 
     agent.must(&["service", "scale", "hello_web=5"]);
@@ -50,10 +49,10 @@ fn the_example_answers_inside_and_out_and_leaves_nothing() {
     assert_eq!(agent.must(&["stack", "ls", "-q"]), "");
     until("ports are closed", || agent.host.get_from_loopback(8080, "/"), Option::is_none);
     agent.end("-TERM");
-    assert_eq!(agent.traces(), before, "the host is as it was");
+    assert_eq!(agent.traces(), before, "the host should be unchanged");
 }
 
-/// Since when each task is in its state, by their ids.
+/// Returns the time of each task's last state change, by task ID.
 fn since(agent: &Agent) -> BTreeMap<String, String> {
     let tasks = agent.must(&["stack", "ps", "hello", "--format", "api"]);
     let tasks: Vec<serde_json::Value> = serde_json::from_str(&tasks).unwrap();
@@ -75,29 +74,29 @@ fn containers_outlive_a_killed_agent() {
     let before = agent.running("hello");
     let since_before = since(&agent);
     agent.end("-9");
-    assert!(agent.host.get_from_outside(8080, "/whoami").is_some(), "traffic goes on");
-    // One dies while nobody looks.
+    assert!(agent.host.get_from_outside(8080, "/whoami").is_some(), "traffic should continue while the agent is down");
+    // Kill a container while the agent is down.
     let (_, pid, victim) = before.iter().find(|(_, _, name)| name.contains("web")).unwrap().clone();
     Command::new("kill").args(["-9", &pid.to_string()]).status().unwrap();
     agent.restart();
     let after = until(
-        "the dead one is replaced",
+        "the killed task is replaced",
         || agent.running("hello"),
         |now| now.len() == 4 && *now != before,
     );
     let kept = before.iter().filter(|task| after.contains(task)).count();
-    assert_eq!(kept, 3, "the others are the same tasks with the same processes");
+    assert_eq!(kept, 3, "the other tasks should keep their IDs and processes");
     let since_after = since(&agent);
     for (id, _, name) in before.iter().filter(|task| after.contains(task)) {
-        assert_eq!(since_after.get(id), since_before.get(id), "{name} runs since then");
+        assert_eq!(since_after.get(id), since_before.get(id), "{name} should keep its start time");
     }
     assert!(after.iter().any(|(_, _, name)| *name == victim));
     let logs = agent.must(&["service", "logs", "hello_web"]);
-    assert!(logs.contains("/whoami"), "what was written without an agent is there: {logs}");
+    assert!(logs.contains("/whoami"), "output from while the agent was down should be logged: {logs}");
 }
 
 #[test]
-fn a_reboot_brings_everything_back() {
+fn stack_recovers_after_reboot() {
     let _turn = turn();
     if skip() {
         return;
@@ -108,15 +107,15 @@ fn a_reboot_brings_everything_back() {
         let answer = agent.host.get_from_outside(8080, "/whoami")?;
         answer.rsplit(':').next()?.trim_end_matches(['}', '\n']).parse::<u64>().ok()
     };
-    until("it counts", || count(&agent), |count| count.is_some_and(|count| count > 2));
+    until("the counter increases", || count(&agent), |count| count.is_some_and(|count| count > 2));
     agent.reboot();
-    until("all is back", || agent.running("hello"), |running| running.len() == 4);
-    let after = until("it counts on", || count(&agent), Option::is_some);
+    until("all tasks are running again", || agent.running("hello"), |running| running.len() == 4);
+    let after = until("the counter responds again", || count(&agent), Option::is_some);
     assert!(after.unwrap() > 3, "the volume was kept");
 }
 
 #[test]
-fn stacks_do_not_see_each_other() {
+fn stacks_are_isolated() {
     let _turn = turn();
     if skip() {
         return;
@@ -138,17 +137,17 @@ fn stacks_do_not_see_each_other() {
     let address = tasks[0]["networks"][0]["address"].as_str().unwrap();
     let address = address.split('/').next().unwrap();
     let (_, pid, _) = agent.running("two")[0].clone();
-    // By address, from inside the other stack's container.
+    // Connect by IP address from the other stack's container.
     let reached = Command::new("nsenter")
         .args([&format!("--net=/proc/{pid}/ns/net"), "curl", "-s", "-m", "2"])
         .arg(format!("http://{address}:9000/health"))
         .output()
         .unwrap();
-    assert!(!reached.status.success(), "networks are apart");
+    assert!(!reached.status.success(), "the networks should be isolated");
 }
 
 #[test]
-fn wrong_files_are_told_with_their_place() {
+fn invalid_files_are_reported_with_location() {
     let _turn = turn();
     if skip() {
         return;
@@ -162,14 +161,14 @@ fn wrong_files_are_told_with_their_place() {
         ),
         (
             "services:\n  web:\n    build: {context: ., network: back}\n",
-            "services.web.build.network: \"back\" is no network of builds",
+            "services.web.build.network: invalid build network \"back\"",
         ),
         ("services: [\n", "wrong.yml:"),
         ("services:\n  web:\n    image: x\n    ports: [\"no\"]\n", "\"no\" is not a port"),
-        ("services:\n  web:\n    image: x\n    networks: [back]\n", "there is no network \"back\""),
+        ("services:\n  web:\n    image: x\n    networks: [back]\n", "undefined network \"back\""),
         (
             "services:\n  a: {image: x, depends_on: [b]}\n  b: {image: x, depends_on: [a]}\n",
-            "wait for each other",
+            "dependency cycle detected",
         ),
     ] {
         let file = agent.file("wrong.yml", text);
@@ -184,7 +183,7 @@ fn wrong_files_are_told_with_their_place() {
 }
 
 #[test]
-fn what_cannot_run_says_why_and_leaves_nothing() {
+fn failed_deploy_reports_cause_and_cleans_up() {
     let _turn = turn();
     if skip() {
         return;
@@ -226,7 +225,7 @@ fn what_cannot_run_says_why_and_leaves_nothing() {
 }
 
 #[test]
-fn each_task_has_a_named_resource_of_its_own_or_waits_for_one() {
+fn named_generic_resources_are_assigned_exclusively() {
     let _turn = turn();
     if skip() {
         return;
@@ -254,9 +253,9 @@ services:
         let logs = agent.ctl(&["service", "logs", "--no-task", "app_web"]).stdout;
         logs.split_whitespace().map(str::to_owned).collect::<BTreeSet<_>>()
     };
-    until("two have one each", said, |said| said.iter().eq(["gpu-a", "gpu-b"]));
+    until("two tasks have one GPU each", said, |said| said.iter().eq(["gpu-a", "gpu-b"]));
     until(
-        "the third waits",
+        "the third task is pending",
         || agent.must(&["stack", "ps", "--no-trunc", "app"]),
         |tasks| tasks.contains("no suitable node (1 lacks generic resource gpu)"),
     );
@@ -267,7 +266,7 @@ services:
 }
 
 #[test]
-fn one_agent_a_folder_and_several_a_machine() {
+fn agents_can_share_host_but_not_directories() {
     let _turn = turn();
     if skip() {
         return;
@@ -276,7 +275,7 @@ fn one_agent_a_folder_and_several_a_machine() {
     let second = agent.command().output().unwrap();
     let error = String::from_utf8_lossy(&second.stderr);
     assert!(!second.status.success() && error.contains("another agent (pid"), "{error}");
-    // Other folders, the same host: another port is found, both work.
+    // With separate directories, a second agent picks another port and starts.
     let dir = agent.dir().join("second");
     let mut command = agent.host.command(shoal_tests::binary("agent").to_str().unwrap());
     let log = fs::File::create(agent.dir().join("second.log")).unwrap();
@@ -290,7 +289,7 @@ fn one_agent_a_folder_and_several_a_machine() {
         .unwrap();
     let socket = format!("unix://{}", dir.join("run/shoal.sock").display());
     until(
-        "the second answers",
+        "the second agent responds",
         || {
             Command::new(shoal_tests::binary("ctl"))
                 .args(["--host", &socket, "info"])
@@ -299,13 +298,13 @@ fn one_agent_a_folder_and_several_a_machine() {
         },
         |output| output.status.success(),
     );
-    // It takes away what it has made on the host.
+    // SIGTERM lets the agent clean up the host.
     Command::new("kill").arg(other.id().to_string()).status().unwrap();
     other.wait().unwrap();
 }
 
 #[test]
-fn only_root_and_only_with_an_agent() {
+fn agent_requires_root_and_ctl_requires_agent() {
     let _turn = turn();
     if skip() {
         return;
@@ -324,9 +323,9 @@ fn only_root_and_only_with_an_agent() {
     assert!(output.code == 1 && output.stderr.contains("is it running?"), "{output:#?}");
 }
 
-/// What the agent finds there it takes for its own, containers with all rights too.
+/// The agent trusts the state in its directories, which can define privileged containers.
 #[test]
-fn an_agents_folders_are_roots_with_all_above_them() {
+fn agent_directories_and_parents_must_be_root_owned() {
     let _turn = turn();
     if skip() {
         return;
@@ -338,7 +337,7 @@ fn an_agents_folders_are_roots_with_all_above_them() {
     let starts = |folder: &Path| {
         let mut command = agent.host.command(shoal_tests::binary("agent").to_str().unwrap());
         command.arg("--data-dir").arg(folder.join("data"));
-        // It would end by itself.
+        // With --end-containers, the agent exits on its own.
         command.arg("--run-dir").arg(agent.dir().join("run")).arg("--end-containers");
         let output = command.output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -347,18 +346,18 @@ fn an_agents_folders_are_roots_with_all_above_them() {
     let (root, nobody) = (Some(0), Some(65_534));
     let open = |mode| fs::set_permissions(&theirs, PermissionsExt::from_mode(mode)).unwrap();
     lchown(&theirs, nobody, nobody).unwrap();
-    assert!(starts(&theirs).unwrap_err().contains("theirs belongs to nobody"));
+    assert!(starts(&theirs).unwrap_err().contains("theirs is owned by nobody"));
     lchown(&theirs, root, root).unwrap();
     open(0o777);
-    assert!(starts(&theirs).unwrap_err().contains("theirs can be written to by others"));
+    assert!(starts(&theirs).unwrap_err().contains("theirs is writable by non-root users"));
     open(0o1777);
     starts(&theirs).unwrap();
     lchown(&link, nobody, nobody).unwrap();
-    assert!(starts(&link).unwrap_err().contains("link belongs to nobody"));
+    assert!(starts(&link).unwrap_err().contains("link is owned by nobody"));
 }
 
 #[test]
-fn an_update_that_cannot_run_costs_no_running_task() {
+fn failed_update_keeps_running_tasks() {
     let _turn = turn();
     if skip() {
         return;

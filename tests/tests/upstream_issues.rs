@@ -1,6 +1,8 @@
-//! What people have reported of Docker, Compose, Swarm and Nomad, and what is right. The rest of them stand where
-//! their subject is: migrations and two stacks on one network in `projects`, namespaces and limits in `attributes`,
-//! volumes in `volumes`, images that can't be had in `services`, execs without a client in `containers`.
+//! Regression tests for bugs reported against Docker, Compose, Swarm and Nomad.
+//!
+//! Other such tests are grouped by topic: migrations and shared networks in `projects`, namespaces
+//! and limits in `attributes`, volumes in `volumes`, unavailable images in `services`, and
+//! disconnected execs in `containers`.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -30,7 +32,7 @@ fn deployed(agent: &Agent, name: &str, text: &str) {
 
 /// docker/compose#9938: quotes, `#` and variables in env files.
 #[test]
-fn what_is_in_an_env_file_comes_to_the_container_as_it_is_meant() {
+fn env_file_quotes_comments_and_variables_are_parsed() {
     let _turn = turn();
     if skip() {
         return;
@@ -62,9 +64,9 @@ K7='${K0}'
     assert_eq!(seen, right);
 }
 
-/// docker/compose#13391: a deploy that fails or is cut off spoils the next one.
+/// docker/compose#13391: a failed or interrupted deploy breaks the next deploy.
 #[test]
-fn deploys_that_came_to_nothing_are_no_hindrance_to_the_next() {
+fn interrupted_deploys_do_not_block_next_deploy() {
     let _turn = turn();
     if skip() {
         return;
@@ -96,19 +98,19 @@ fn deploys_that_came_to_nothing_are_no_hindrance_to_the_next() {
     }
     fs::create_dir(&folder).unwrap();
     deployed(&agent, "t4", &text);
-    assert_eq!(agent.must(&["ps", "-aq"]).lines().count(), 1, "no other is left");
+    assert_eq!(agent.must(&["ps", "-aq"]).lines().count(), 1, "no stale containers should remain");
     assert_eq!(agent.must(&["exec", "web", "echo", "there"]), "there\n");
     agent.must(&["stack", "rm", "t4"]);
-    // The control group and the device for all containers stay as long as the agent.
+    // The shared cgroup and network device persist for the agent's lifetime.
     let traces = || agent.traces();
-    until("nothing of any of them is left", traces, |now| {
+    until("no shims or containers remain", traces, |now| {
         now.starts_with("shims: 0\ncontainers: 0\n")
     });
 }
 
-/// Dokploy/dokploy#2497: no deploy without a gap, nor one that fails.
+/// Dokploy/dokploy#2497: both successful and failed deploys cause downtime.
 #[test]
-fn clients_see_no_gap_and_nothing_of_what_does_not_work() {
+fn successful_and_failed_updates_cause_no_downtime() {
     let _turn = turn();
     if skip() {
         return;
@@ -149,12 +151,12 @@ fn clients_see_no_gap_and_nothing_of_what_does_not_work() {
         assert_eq!(third.code, 1, "{third:#?}");
         client.join().unwrap()
     });
-    // The second starts first, so for a moment both may answer.
+    // With start-first, both versions may respond briefly.
     assert!(seen.iter().all(|answer| ["1\n", "2\n"].contains(&answer.as_str())), "{seen:?}");
     assert_eq!([&seen[0], &seen[seen.len() - 1]], ["1\n", "2\n"]);
 }
 
-/// A client that follows a log, with what it has got in a file.
+/// A `ctl` process that follows a log and writes it to a file.
 struct Follower(Child, std::path::PathBuf);
 
 impl Follower {
@@ -178,9 +180,9 @@ impl Drop for Follower {
     }
 }
 
-/// As `ctl service logs web | less` is.
+/// Simulates `ctl service logs web | less`.
 #[test]
-fn a_reader_of_logs_who_does_not_read_on_holds_up_neither_the_node_nor_other_readers() {
+fn stalled_log_reader_blocks_neither_node_nor_other_readers() {
     let _turn = turn();
     if skip() {
         return;
@@ -192,12 +194,12 @@ fn a_reader_of_logs_who_does_not_read_on_holds_up_neither_the_node_nor_other_rea
     };
     create("loud", "yes $(seq -s, 250) | head -n 9000; echo last; sleep 1000");
     let last = || agent.must(&["service", "logs", "--tail", "1", "loud"]);
-    until("all is written", last, |line| line.contains("last"));
+    until("all lines are logged", last, |line| line.contains("last"));
     let mut reader = Command::new(binary("ctl"));
     reader.arg("--host").arg(format!("unix://{}", agent.socket().display()));
     let mut reader =
         reader.args(["service", "logs", "loud"]).stdout(Stdio::piped()).spawn().unwrap();
-    // Until all buffers on the way are full, and longer than a node may be silent.
+    // Wait for all buffers to fill and for the heartbeat timeout to pass.
     sleep(Duration::from_secs(8));
     let log = agent.log();
     let mut other = Command::new("timeout");
@@ -209,12 +211,12 @@ fn a_reader_of_logs_who_does_not_read_on_holds_up_neither_the_node_nor_other_rea
     let other = other.args(["service", "logs", "--tail", "1", "loud"]).output().unwrap();
     reader.kill().unwrap();
     reader.wait().unwrap();
-    assert!(!log.contains("has been silent"), "{log}");
+    assert!(!log.contains("stopped acknowledging heartbeats"), "{log}");
     assert!(String::from_utf8_lossy(&other.stdout).contains("last"), "{other:?}");
     create("next", "sleep 1000");
 }
 
-/// docker/cli#5305: `logs -f` ends with a restart.
+/// docker/cli#5305: `logs -f` exits when the container restarts.
 #[test]
 fn logs_are_followed_through_restarts_and_new_tasks() {
     let _turn = turn();
@@ -231,21 +233,21 @@ fn logs_are_followed_through_restarts_and_new_tasks() {
     let single = Follower::new(&agent, "single", &["logs", "-f", "t20"]);
     let service = Follower::new(&agent, "service", &["service", "logs", "-f", "--no-task", "t20s"]);
     for restarts in 1..=3 {
-        until("it began", || single.lines(), |lines| lines.len() >= restarts);
+        until("the container has started", || single.lines(), |lines| lines.len() >= restarts);
         agent.must(&["restart", "-t", "0", "t20"]);
     }
-    until("all restarts are seen", || single.lines(), |lines| lines.len() >= 4);
-    until("tasks are seen", || service.lines(), |lines| lines.len() >= 3);
+    until("the follower has output from every restart", || single.lines(), |lines| lines.len() >= 4);
+    until("the follower has output from three tasks", || service.lines(), |lines| lines.len() >= 3);
     for lines in [single.lines(), service.lines()] {
         let different: BTreeSet<&String> = lines.iter().collect();
-        assert_eq!(different.len(), lines.len(), "each line comes once: {lines:#?}");
+        assert_eq!(different.len(), lines.len(), "duplicate log lines: {lines:#?}");
     }
 }
 
-/// hashicorp/nomad#14925: an update while a node is cut off; moby/moby#32299: a port at 127.0.0.1 is open to the
-/// world.
+/// hashicorp/nomad#14925: updating while a node is partitioned. moby/moby#32299: a port published
+/// on 127.0.0.1 is reachable externally.
 #[test]
-fn a_node_that_was_cut_off_takes_part_in_the_update_and_loopback_stays_at_home() {
+fn partitioned_node_catches_up_and_loopback_port_stays_local() {
     let _turn = turn();
     if skip() {
         return;
@@ -268,7 +270,7 @@ fn a_node_that_was_cut_off_takes_part_in_the_update_and_loopback_stays_at_home()
     let hosts: Vec<_> = cluster.agents().iter().map(|agent| &agent.host).collect();
     for (index, host) in hosts.iter().enumerate() {
         let own = || get(host, "http://127.0.0.1:8108");
-        until("each node reaches it by its own loopback", own, |answer| {
+        until("the service responds on each node's loopback", own, |answer| {
             answer.as_deref() == Some("1\n")
         });
         let other = format!("http://{}:8108", hosts[(index + 1) % 3].address());
@@ -276,7 +278,7 @@ fn a_node_that_was_cut_off_takes_part_in_the_update_and_loopback_stays_at_home()
     }
     cluster.switch.plug(3, false);
     let nodes = || cluster.nodes(manager);
-    until("it is lost", nodes, |nodes| nodes["w2"].state != "READY");
+    until("w2 is down", nodes, |nodes| nodes["w2"].state != "READY");
     let begun = Instant::now();
     let _ =
         manager.ctl(&["stack", "deploy", "-d", "-f", &manager.file("t22.yml", &text(2)), "t22"]);
@@ -285,26 +287,27 @@ fn a_node_that_was_cut_off_takes_part_in_the_update_and_loopback_stays_at_home()
     let is_new =
         |answers: &Vec<String>| answers.len() == 6 && answers.iter().all(|one| one == "2\n");
     for host in &hosts[..2] {
-        until("the others are updated", || answers(host), is_new);
+        until("the reachable nodes serve the new version", || answers(host), is_new);
     }
     println!("updated after {:.1} s", begun.elapsed().as_secs_f64());
     let running = manager.running("t22");
     cluster.switch.plug(3, true);
-    until("it is back", nodes, |nodes| nodes["w2"].state == "READY");
+    until("w2 is ready again", nodes, |nodes| nodes["w2"].state == "READY");
     for host in &hosts {
         let seen = || (answers(host), manager.must(&["stack", "ps", "t22"]));
-        until("nobody gets the old one", seen, |(answers, _)| is_new(answers));
+        until("every node serves only the new version", seen, |(answers, _)| is_new(answers));
     }
     let now = || manager.running("t22");
-    until("three run", now, |tasks| tasks.len() == 3);
-    assert!(running.iter().filter(|task| now().contains(task)).count() >= 2, "they went on");
+    until("three tasks are running", now, |tasks| tasks.len() == 3);
+    assert!(running.iter().filter(|task| now().contains(task)).count() >= 2, "the updated tasks should keep running");
     manager.must(&["stack", "rm", "t22"]);
 }
 
-/// docker/compose#11131: a check that passes within the start period counts at once; moby/moby#47153: a container
-/// whose mount or address is not there when the host boots is never tried again.
+/// docker/compose#11131: a health check that passes during the start period should count
+/// immediately. moby/moby#47153: a container is never retried if its mount or address is missing at
+/// boot.
 #[test]
-fn health_counts_at_once_and_what_a_boot_lacks_is_waited_for() {
+fn early_health_check_counts_and_boot_failures_are_retried() {
     let _turn = turn();
     if skip() {
         return;
@@ -348,8 +351,8 @@ fn health_counts_at_once_and_what_a_boot_lacks_is_waited_for() {
     fs::remove_dir(&folder).unwrap();
     agent.reboot();
     let is_up = || agent.ctl(&["exec", "t24", "true"]).code == 0;
-    assert!(!is_up(), "it can't run");
+    assert!(!is_up(), "the container should not start without its mount and address");
     fs::create_dir(&folder).unwrap();
     let _ = agent.host.run("ip", &own);
-    until("it runs", is_up, |is_up| *is_up);
+    until("the container is running", is_up, |is_up| *is_up);
 }

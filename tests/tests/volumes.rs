@@ -1,4 +1,4 @@
-//! Volumes of a node: made, listed, and taken away when nobody has them.
+//! Tests for creating, populating, listing and removing volumes.
 
 #![allow(clippy::unwrap_used)]
 
@@ -12,7 +12,7 @@ use serde_json::Value;
 use shoal_tests::{Agent, Mounted, binary, busybox_root, skip, turn, until};
 
 #[test]
-fn volumes_stay_until_they_are_removed_and_not_while_somebody_has_them() {
+fn volumes_persist_and_cannot_be_removed_while_in_use() {
     let _turn = turn();
     if skip() {
         return;
@@ -47,7 +47,7 @@ fn volumes_stay_until_they_are_removed_and_not_while_somebody_has_them() {
     let shown: Value = serde_json::from_str(&shown).unwrap();
     let mountpoint = shown[0]["mountpoint"].as_str().unwrap();
     assert_eq!(fs::read_to_string(format!("{mountpoint}/file")).unwrap(), "kept\n");
-    // A container that has ended has them still.
+    // A stopped container still counts as using its volumes.
     for (volume, user) in [("data", "web"), ("app_data", "app_db.1")] {
         let refused = agent.ends(1, &["volume", "rm", volume]);
         assert!(refused.stderr.contains(&format!("in use by {user};")), "{refused:#?}");
@@ -56,7 +56,7 @@ fn volumes_stay_until_they_are_removed_and_not_while_somebody_has_them() {
     agent.ends(0, &["volume", "rm", "-f", "nothing"]);
     agent.ends(1, &["volume", "create", "../data"]);
     let none = agent.must(&["volume", "prune", "-f"]);
-    assert_eq!(none, "Total reclaimed space: 0B\n", "the one without a name is web's");
+    assert_eq!(none, "Total reclaimed space: 0B\n", "the anonymous volume is still used by web");
 
     agent.must(&["stack", "rm", "app"]);
     agent.must(&["volume", "rm", "app_data"]);
@@ -70,7 +70,7 @@ fn volumes_stay_until_they_are_removed_and_not_while_somebody_has_them() {
     assert!(names(&[]).is_empty());
 }
 
-/// An image with files at /data, one of them root's and set-user-id.
+/// Imports an image with files in /data, including a setuid root binary.
 fn import_data(agent: &Agent) {
     agent.import_busybox();
     agent.must(&["create", "--name", "model", "busybox"]);
@@ -87,7 +87,7 @@ fn import_data(agent: &Agent) {
 }
 
 #[test]
-fn a_volume_is_filled_when_its_container_is_made_and_not_again() {
+fn volume_is_populated_only_at_container_creation() {
     let _turn = turn();
     if skip() {
         return;
@@ -96,7 +96,7 @@ fn a_volume_is_filled_when_its_container_is_made_and_not_again() {
     import_data(&agent);
     let list = "ls /d /data 2>/dev/null | grep -c page";
     agent.must(&["create", "--name", "first", "-v", "pages:/data/sub", "data", "sh", "-c", list]);
-    // Before it has ever run, as in Docker.
+    // As in Docker, the volume is populated before the first start.
     let see = ["run", "--rm", "-v", "pages:/d", "busybox", "cat", "/d/page"];
     assert_eq!(agent.must(&see), "from the image");
     agent.must(&["run", "--rm", "-v", "pages:/d", "busybox", "rm", "/d/page"]);
@@ -105,17 +105,17 @@ fn a_volume_is_filled_when_its_container_is_made_and_not_again() {
     agent.must(&["start", "first"]);
     agent.must(&["wait", "first"]);
     agent.ends(1, &["run", "--rm", "-v", "pages:/d", "busybox", "test", "-e", "/d/page"]);
-    // A new container finds it empty; one that asks for none gets none.
+    // A new container populates the empty volume again, unless it uses nocopy.
     agent.must(&["create", "--name", "none", "-v", "pages:/data/sub:nocopy", "data"]);
     agent.ends(1, &["run", "--rm", "-v", "pages:/d", "busybox", "test", "-e", "/d/page"]);
     agent.must(&["create", "--name", "second", "-v", "pages:/data/sub", "data"]);
     assert_eq!(agent.must(&see), "from the image");
 }
 
-/// Files of an image: copying them takes a while.
+/// Number of files in the test image, enough to make copying slow.
 const MANY: usize = 10_000;
 
-/// An agent that was killed while it copied the image's files to the volume "many".
+/// Kills an agent while it populates the volume "many", and returns the restarted agent.
 fn killed_while_filling(begin: &[&str]) -> Agent {
     let mut agent = Agent::start();
     let root = agent.dir().join("many");
@@ -132,7 +132,7 @@ fn killed_while_filling(begin: &[&str]) -> Agent {
     let socket = format!("unix://{}", agent.socket().display());
     let mut client =
         Command::new(binary("ctl")).args(["--host", &socket]).args(begin).spawn().unwrap();
-    // In a folder whose name nobody knows before.
+    // Files are staged in a randomly named directory.
     let files = agent.dir().join("data/volumes/many/_data");
     let copying = || Some(fs::read_dir(&files).ok()?.next()?.ok()?.path().join("files"));
     let copied = || copying().and_then(|at| fs::read_dir(at).ok()).map_or(0, Iterator::count);
@@ -140,13 +140,13 @@ fn killed_while_filling(begin: &[&str]) -> Agent {
     agent.end("-9");
     client.kill().unwrap();
     client.wait().unwrap();
-    assert!(copied() < MANY, "it was done already");
+    assert!(copied() < MANY, "the copy finished before the agent was killed");
     agent.restart();
     agent
 }
 
 #[test]
-fn a_volume_whose_agent_was_killed_has_all_of_the_image_or_nothing() {
+fn volume_population_is_atomic_across_agent_crash() {
     let _turn = turn();
     if skip() {
         return;
@@ -159,12 +159,13 @@ fn a_volume_whose_agent_was_killed_has_all_of_the_image_or_nothing() {
     until("the service runs", services, |services| services.contains("1/1"));
     let files = agent.dir().join("data/volumes/many/_data");
     assert_eq!(fs::read_dir(&files).unwrap().count(), MANY);
-    assert!(agent.dir().join("data/volumes/later/_data/passwd").exists(), "its turn had not come");
+    assert!(agent.dir().join("data/volumes/later/_data/passwd").exists(), "the second volume should be populated too");
     drop(agent);
 
-    // A container that was being made is not there, and the next has the files of its own image alone.
+    // The partially created container is discarded, and its files do not appear in the next
+    // container's volume.
     let agent = killed_while_filling(&["create", "--name", "web", "-v", "many:/data", "many"]);
-    until("it is gone", || agent.must(&["ps", "-aq"]), String::is_empty);
+    until("the container is removed", || agent.must(&["ps", "-aq"]), String::is_empty);
     agent.must(&["create", "--name", "web", "-v", "many:/etc", "many"]);
     let files = fs::read_dir(agent.dir().join("data/volumes/many/_data")).unwrap();
     let mut names: Vec<_> = files.map(|entry| entry.unwrap().file_name()).collect();
@@ -173,7 +174,7 @@ fn a_volume_whose_agent_was_killed_has_all_of_the_image_or_nothing() {
 }
 
 #[test]
-fn an_ordinary_login_reaches_nothing_that_a_container_has_written() {
+fn local_user_cannot_access_container_files() {
     let _turn = turn();
     if skip() {
         return;
@@ -182,7 +183,7 @@ fn an_ordinary_login_reaches_nothing_that_a_container_has_written() {
     import_data(&agent);
     agent.must(&["run", "-d", "--name", "web", "-v", "files:/data", "data", "sleep", "1000"]);
     agent.must(&["exec", "web", "cp", "-p", "/data/busybox", "/root/own"]);
-    // Nor below folders that an older agent has left open.
+    // The agent also tightens directories that an older version left accessible.
     agent.end("-TERM");
     for folder in ["", "data", "data/volumes", "data/files", "run/containers"] {
         let open = Permissions::from_mode(0o755);
@@ -191,7 +192,7 @@ fn an_ordinary_login_reaches_nothing_that_a_container_has_written() {
     agent.restart();
     let found = Command::new("find").arg(agent.dir()).args(["-perm", "-4000"]).output().unwrap();
     let found = String::from_utf8(found.stdout).unwrap();
-    assert!(found.lines().count() >= 3, "the image's, the volume's and the container's: {found}");
+    assert!(found.lines().count() >= 3, "expected setuid files in the image, volume and container: {found}");
     let files = agent.dir().join("data/files");
     let hosts = Command::new("find").arg(files).args(["-type", "f"]).output().unwrap();
     let hosts = String::from_utf8(hosts.stdout).unwrap();
@@ -206,7 +207,7 @@ fn an_ordinary_login_reaches_nothing_that_a_container_has_written() {
         let refused = String::from_utf8_lossy(&tried.stderr).contains("Permission denied");
         assert!(refused, "{}: {tried:?}", path.display());
     }
-    // Those who may still come to theirs.
+    // Containers can still read their own files.
     assert_eq!(agent.must(&["exec", "web", "cat", "/data/sub/page"]), "from the image");
     let mapped = ["run", "--rm", "--userns", "remapped", "-v", "files:/data", "data"];
     let read = ["sh", "-c", "cat /data/sub/page; cat /etc/hosts | grep -c localhost"];
@@ -218,7 +219,8 @@ fn deploy(agent: &Agent, text: &str) -> shoal_tests::Output {
     agent.ctl(&["stack", "deploy", "-f", &file, "--timeout", "60s", "app"])
 }
 
-/// A service with a volume at /x, and what the volume is.
+/// Returns a compose file with one service, the given mount and the given definition of volume
+/// `data`.
 fn with_volume(mount: &str, volume: &str) -> String {
     format!(
         "services:\n  web:\n    image: busybox\n    command: sleep 1000\n    stop_grace_period: 0s\n    \
@@ -227,7 +229,7 @@ fn with_volume(mount: &str, volume: &str) -> String {
 }
 
 #[test]
-fn new_options_of_a_volume_take_effect_and_hide_no_files() {
+fn changed_volume_options_apply_without_hiding_data() {
     let _turn = turn();
     if skip() {
         return;
@@ -242,7 +244,7 @@ fn new_options_of_a_volume_take_effect_and_hide_no_files() {
         assert_eq!(deployed.code, 0, "{deployed:#?}\n{}", agent.log());
         assert_eq!(sees().trim(), size.trim_end_matches('m'));
     }
-    // What nobody has any more is not mounted either.
+    // Unused volumes are unmounted.
     agent.must(&["stack", "rm", "app"]);
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
     let own = agent.dir().join("data/volumes").display().to_string();
@@ -253,11 +255,11 @@ fn new_options_of_a_volume_take_effect_and_hide_no_files() {
     agent.must(&["exec", "web", "touch", "/x/kept"]);
     let refused = deploy(&agent, &with_volume("data:/x", &memory("10m")));
     let words =
-        "app.yml:8:10: volumes.data.driver_opts: volume app_data has files of its own on node";
+        "app.yml:8:10: volumes.data.driver_opts: volume app_data has local data on node";
     assert!(refused.code == 1 && refused.stderr.contains(words), "{refused:#?}");
     agent.must(&["exec", "web", "test", "-e", "/x/kept"]);
 
-    // A folder of the node's, by hand and by a file.
+    // A volume backed by a host directory.
     let folder = agent.dir().join("folder");
     fs::create_dir(&folder).unwrap();
     fs::write(folder.join("page"), "of the node's").unwrap();
@@ -269,9 +271,9 @@ fn new_options_of_a_volume_take_effect_and_hide_no_files() {
     assert!(folder.join("page").exists());
 }
 
-/// Volumes on servers that are there: `shares`.
+/// Reachable servers are tested in `shares`.
 #[test]
-fn a_server_that_can_not_be_had_is_said_at_once() {
+fn unreachable_nfs_server_fails_fast() {
     let _turn = turn();
     if skip() {
         return;
@@ -281,16 +283,16 @@ fn a_server_that_can_not_be_had_is_said_at_once() {
     let options = ["-o", "type=nfs", "-o", "device=:/", "-o", "o=addr=localhost,nfsvers=4"];
     agent.must(&[&["volume", "create", "share"][..], &options].concat());
     let refused = agent.ctl(&["run", "--rm", "-v", "share:/d", "busybox", "true"]);
-    // Its module has been loaded by now, if there is one.
+    // By now the NFS module has been loaded, if it exists.
     let words = match fs::read_to_string("/proc/filesystems").unwrap().contains("\tnfs\n") {
-        true => "no answer from 127.0.0.1:2049: ",
+        true => "cannot connect to 127.0.0.1:2049: ",
         false => "this node's kernel has no nfs, neither built in nor as a module",
     };
     assert!(refused.code != 0 && refused.stderr.contains(words), "{refused:#?}");
 }
 
 #[test]
-fn a_part_of_a_volume_is_all_that_a_container_sees() {
+fn subpath_confines_container_to_subdirectory() {
     let _turn = turn();
     if skip() {
         return;
@@ -309,16 +311,16 @@ fn a_part_of_a_volume_is_all_that_a_container_sees() {
         assert_eq!(deployed.code, 0, "{deployed:#?}");
         assert_eq!(agent.must(&["exec", "web", "ls", "/x"]), "in\n", "{path}");
     }
-    for (path, words) in [("out", "out leads out of it"), ("none", "there is no none in it")] {
+    for (path, words) in [("out", "out resolves outside the volume"), ("none", "subpath none does not exist")] {
         let refused = part(path);
         assert!(refused.code == 1 && refused.stderr.contains(words), "{path}: {refused:#?}");
     }
     let refused = part("../../");
-    assert!(refused.code == 1 && refused.stderr.contains("is no path in it"), "{refused:#?}");
+    assert!(refused.code == 1 && refused.stderr.contains("invalid subpath"), "{refused:#?}");
 }
 
 #[test]
-fn a_volume_that_was_to_be_made_elsewhere_is_not_made() {
+fn external_volume_is_not_created() {
     let _turn = turn();
     if skip() {
         return;
@@ -335,7 +337,7 @@ fn a_volume_that_was_to_be_made_elsewhere_is_not_made() {
 }
 
 #[test]
-fn the_files_of_an_image_are_mounted_read_only() {
+fn image_mounts_are_read_only() {
     let _turn = turn();
     if skip() {
         return;
@@ -354,14 +356,14 @@ fn the_files_of_an_image_are_mounted_read_only() {
     assert_eq!(agent.must(&see), "from the image");
     let refused = agent.ends(1, &["exec", "web", "touch", "/x/page"]);
     assert!(refused.stderr.contains("Read-only file system"), "{refused:#?}");
-    // It is in use, also in the eyes of an agent that starts anew.
+    // The image counts as in use, even after an agent restart.
     agent.ends(1, &["image", "rm", "data"]);
     agent.end("-9");
     agent.restart();
     assert_eq!(agent.must(&see), "from the image");
     agent.ends(1, &["image", "rm", "data"]);
     let refused = deploy(&agent, &text("none"));
-    assert!(refused.stderr.contains("there is no none in it"), "{refused:#?}");
+    assert!(refused.stderr.contains("subpath none does not exist"), "{refused:#?}");
     agent.must(&["stack", "rm", "app"]);
 
     let mount = "type=image,source=data,target=/x";
@@ -373,14 +375,15 @@ fn the_files_of_an_image_are_mounted_read_only() {
     agent.must(&["image", "rm", "data"]);
 }
 
-/// For `--mount`: a volume at /v that is made of a folder beside the agent's.
+/// Returns a `--mount` value for a volume at /v, backed by a subdirectory of the agent's test
+/// directory.
 fn bound(agent: &Agent, volume: &str, folder: &str) -> String {
     let device = agent.dir().join(folder).display().to_string();
     format!("src={volume},dst=/v,volume-opt=type=none,volume-opt=o=bind,volume-opt=device={device}")
 }
 
 #[test]
-fn a_volume_gets_other_options_by_no_copy_and_none_while_its_own_folder_is_in_use() {
+fn volume_options_do_not_change_on_copy_or_while_in_use() {
     let _turn = turn();
     if skip() {
         return;
@@ -400,7 +403,7 @@ fn a_volume_gets_other_options_by_no_copy_and_none_while_its_own_folder_is_in_us
         ]);
     }
     agent.must(&["export", "-o", "/dev/null", "old"]);
-    assert!(agent.ends(1, &["cp", "old:/v", "-"]).stderr.contains("other options"));
+    assert!(agent.ends(1, &["cp", "old:/v", "-"]).stderr.contains("have changed since the container used it"));
     agent.must(&["cp", "new:/v", "-"]);
     assert!(
         agent.must(&["volume", "inspect", "-f", "{{.Mountpoint}}", "moved"]).ends_with("/new\n")
@@ -414,7 +417,7 @@ fn a_volume_gets_other_options_by_no_copy_and_none_while_its_own_folder_is_in_us
 }
 
 #[test]
-fn a_volume_is_filled_for_who_follows_a_task_that_was_rejected() {
+fn volume_is_populated_after_rejected_task() {
     let _turn = turn();
     if skip() {
         return;
@@ -435,17 +438,17 @@ fn a_volume_is_filled_for_who_follows_a_task_that_was_rejected() {
     let mounts = ["--mount", &bound(&agent, "late", "late"), "--mount", "dst=/data"];
     agent.must(&[&create[..], &mounts, &["data", "sleep", "1000"]].concat());
     until(
-        "it is rejected",
+        "the task is rejected",
         || agent.must(&["service", "ps", "db"]),
         |all| all.contains("Rejected"),
     );
     fs::create_dir(agent.dir().join("late")).unwrap();
     let read = || agent.ctl(&["exec", "db", "cat", "/data/sub/page"]);
-    until("the next has the image's files", read, |read| read.stdout == "from the image");
+    until("the next task has the image's files", read, |read| read.stdout == "from the image");
 }
 
 #[test]
-fn a_task_keeps_its_images_volumes_when_that_is_removed_by_force() {
+fn task_keeps_volumes_after_forced_image_removal() {
     let _turn = turn();
     if skip() {
         return;
@@ -457,7 +460,7 @@ fn a_task_keeps_its_images_volumes_when_that_is_removed_by_force() {
     let create = ["service", "create", "-d", "--name", "once", "--restart-condition", "none"];
     agent.must(&[&create[..], &["job", "sh", "-c", "echo result >/data/out"]].concat());
     until(
-        "it has ended",
+        "the task has completed",
         || agent.must(&["service", "ps", "once"]),
         |all| all.contains("Complete"),
     );
@@ -467,7 +470,7 @@ fn a_task_keeps_its_images_volumes_when_that_is_removed_by_force() {
 }
 
 #[test]
-fn a_disk_that_the_host_has_mounted_for_a_volume_stays() {
+fn host_mount_on_volume_directory_is_preserved() {
     let _turn = turn();
     if skip() {
         return;
@@ -490,7 +493,7 @@ fn a_disk_that_the_host_has_mounted_for_a_volume_stays() {
 }
 
 #[test]
-fn a_copy_of_an_ended_container_finds_a_volume_in_a_tmpfs() {
+fn copy_from_stopped_container_sees_volume_under_tmpfs() {
     let _turn = turn();
     if skip() {
         return;

@@ -1,5 +1,5 @@
-//! Programs as Debian has them, nginx, redis, postgres and haproxy, as examples/shop puts them
-//! together: on three nodes, with clients that keep their connections while everything is updated.
+//! Runs examples/shop with Debian's nginx, redis, postgres and haproxy on three nodes, and updates
+//! every service while clients hold connections open.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
@@ -31,7 +31,7 @@ fn deploy(agent: &Agent, version: &str) {
     assert!(output.status.success(), "version {version}: {output:?}\n{}", agent.log());
 }
 
-/// What a new connection from a host gets: a task's name and the version.
+/// Sends one request from `host`. The response contains a task name and its version.
 fn get(host: &Host, address: &str) -> Option<String> {
     let url = format!("http://{address}/");
     let output = host.command("curl").args(["-fsS", "-m", "5", &url]).output().unwrap();
@@ -39,7 +39,7 @@ fn get(host: &Host, address: &str) -> Option<String> {
     output.status.success().then_some(answer)
 }
 
-/// A command of an image in a container of its own, on the network of the databases.
+/// Runs a command in a one-off container on the database network.
 fn beside(agent: &Agent, image_and_command: &[&str]) -> Output {
     let password = format!("PGPASSWORD={PASSWORD}");
     let run = ["run", "--rm", "--network", "shop_back", "-e", &password];
@@ -69,14 +69,14 @@ fn running(agent: &Agent, service: &str) -> Vec<Value> {
     live.cloned().collect()
 }
 
-/// How many tasks of that version have answered.
+/// Returns the number of tasks of `version` that responded.
 fn of_version(seen: &Seen, version: &str) -> usize {
     let end = format!(" {version}");
     seen.answers.iter().filter(|answer| answer.ends_with(&end)).count()
 }
 
 #[test]
-fn a_shop_of_real_programs_is_updated_under_clients_that_stay() {
+fn shop_example_updates_under_keep_alive_clients() {
     let _turn = turn();
     if skip() || lacks_packed(IMAGES) {
         return;
@@ -93,7 +93,7 @@ fn a_shop_of_real_programs_is_updated_under_clients_that_stay() {
         assert_eq!(tasks.len(), count, "{service}: {tasks:#?}");
     }
 
-    // Through each node's port to all three, wherever they and the proxy are.
+    // Each node's published port reaches all three web tasks, regardless of placement.
     let outside = cluster.switch.host(9);
     for agent in cluster.agents() {
         let address = format!("{}:8080", agent.host.address());
@@ -101,10 +101,10 @@ fn a_shop_of_real_programs_is_updated_under_clients_that_stay() {
         until("the port is open", one, Option::is_some);
         let answers: Vec<String> = (0..6).filter_map(|_| one()).collect();
         let different: BTreeSet<&String> = answers.iter().collect();
-        assert_eq!((answers.len(), different.len()), (6, 3), "by {address}: {answers:?}");
+        assert_eq!((answers.len(), different.len()), (6, 3), "via {address}: {answers:?}");
     }
 
-    // The databases from every node, and from nowhere else.
+    // The databases are reachable from every node, but their network is internal.
     sql(agent, "create table visits (node text)");
     for (number, agent) in cluster.agents().into_iter().enumerate() {
         assert_eq!(redis(agent, &["incr", "visits"]), (number + 1).to_string());
@@ -117,7 +117,7 @@ fn a_shop_of_real_programs_is_updated_under_clients_that_stay() {
     let refused = beside(agent, &wrong);
     assert!(refused.stderr.contains("password authentication failed"), "{refused:#?}");
 
-    // A new nginx in place of each: the clients' connections are the proxy's, and stay.
+    // Replace every nginx task. Client connections terminate at haproxy, so they stay open.
     let start = || -> Vec<Client> {
         let nodes = cluster.agents().into_iter().map(|agent| agent.host.address());
         let from_outside =
@@ -133,7 +133,8 @@ fn a_shop_of_real_programs_is_updated_under_clients_that_stay() {
         assert_eq!((of_version(&seen, "1"), of_version(&seen, "2")), (3, 3), "{seen:#?}");
     }
 
-    // Another proxy, then other nginx again, also for clients that are connected with these.
+    // Replace haproxy and then nginx again, this time also with clients connected directly to
+    // nginx.
     agent.must(&["service", "update", "-q", "--publish-add", "8090:80", "shop_web"]);
     let mut clients = start();
     for agent in cluster.agents() {
@@ -148,7 +149,7 @@ fn a_shop_of_real_programs_is_updated_under_clients_that_stay() {
         assert!(seen.requests > 100 && seen.connections > 1, "{seen:#?}");
     }
 
-    // What postgres has written is in its volume; what redis has is in its memory.
+    // Postgres data persists in its volume. Redis data is in memory and is lost.
     agent.must(&["service", "update", "-q", "--force", "shop_db"]);
     assert_eq!(sql(agent, "select count(distinct node) from visits"), "3");
     agent.must(&["service", "update", "-q", "--force", "shop_cache"]);

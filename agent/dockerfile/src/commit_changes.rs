@@ -1,4 +1,4 @@
-//! Instructions that change how an image is run without a build (`docker commit --change`).
+//! Applies Dockerfile instructions to an image config without a build (`docker commit --change`).
 
 use std::fmt;
 
@@ -7,12 +7,12 @@ use crate::stage_state::{RunConfig, StageState};
 use crate::variable_scope::Scope;
 use crate::{Instruction, Kind};
 
-/// Why an instruction can't be followed.
+/// An error returned when a `--change` instruction cannot be applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeError {
-    /// As given, shortened if it is long.
+    /// The offending instruction, truncated if it is long.
     pub instruction: String,
-    /// What is wrong with it.
+    /// The reason the instruction was rejected.
     pub reason: String,
 }
 
@@ -24,10 +24,12 @@ impl fmt::Display for ChangeError {
 
 impl std::error::Error for ChangeError {}
 
-/// Follows instructions such as `ENV A=b`, one after the other.
+/// Applies instructions such as `ENV A=b` to `config`, in order.
 ///
 /// # Errors
-/// The first one that is wrong, or that is for builds alone. Nothing has changed then.
+///
+/// Fails on the first instruction that is invalid or only allowed in a build. `config` is left
+/// unchanged.
 pub fn change(config: &mut RunConfig, changes: &[String]) -> Result<(), ChangeError> {
     let mut state = StageState::bare(&Scope::default(), config.clone());
     for change in changes {
@@ -49,8 +51,8 @@ fn follow(state: &mut StageState, change: &str) -> Result<(), Errors> {
         | Kind::Maintainer(_)
         | Kind::Run(_)
         | Kind::Shell(_) => {
-            let message = "want CMD, ENTRYPOINT, ENV, EXPOSE, HEALTHCHECK, LABEL, ONBUILD, STOPSIGNAL, \
-                           USER, VOLUME or WORKDIR: others are for builds";
+            let message = "instruction is only valid for builds; expected CMD, ENTRYPOINT, ENV, EXPOSE, \
+                 HEALTHCHECK, LABEL, ONBUILD, STOPSIGNAL, USER, VOLUME or WORKDIR";
             Err(instruction.place.error(message).into())
         }
         _ => Ok(state.apply(&instruction)?),
@@ -72,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn instructions_do_what_a_dockerfile_says() {
+    fn applies_instructions_to_config() {
         for (instruction, key, want) in [
             (r#"CMD ["a", "b c"]"#, "Cmd", json!(["a", "b c"])),
             ("cmd a b", "Cmd", json!(["/bin/sh", "-c", "a b"])),
@@ -107,12 +109,12 @@ mod tests {
             assert_eq!(changed(&[instruction]).unwrap()[key], want, "{instruction}");
         }
         assert_eq!(changed(&["WORKDIR /a", "WORKDIR b"]).unwrap()["WorkingDir"], "/a/b");
-        // The command is the entrypoint's own when both are set.
+        // ENTRYPOINT keeps a CMD that was set by the same list of changes.
         assert_eq!(changed(&["CMD [\"a\"]", "ENTRYPOINT [\"b\"]"]).unwrap()["Cmd"], json!(["a"]));
     }
 
     #[test]
-    fn what_is_wrong_is_refused_with_a_reason() {
+    fn rejects_invalid_instructions_with_reason() {
         for (instruction, reason) in [
             ("RUN x", "for builds"),
             ("FROM x", "only in Dockerfiles"),
@@ -120,14 +122,14 @@ mod tests {
             ("ENV", "NAME=VALUE"),
             ("ENV A", "no value"),
             ("ENV A=b c", "NAME=VALUE"),
-            ("ENV A='b", "no other one"),
-            ("ENV A=${b", "no } behind"),
+            ("ENV A='b", "unterminated quote"),
+            ("ENV A=${b", "missing closing }"),
             ("EXPOSE 0", "PORT"),
             ("EXPOSE 9-8", "PORT"),
-            ("STOPSIGNAL SIGNOTHING", "no signal"),
+            ("STOPSIGNAL SIGNOTHING", "invalid signal"),
             ("HEALTHCHECK --interval=x CMD a", "duration"),
-            ("HEALTHCHECK CMD", "want HEALTHCHECK"),
-            ("ONBUILD FROM a", "put off"),
+            ("HEALTHCHECK CMD", "expected HEALTHCHECK"),
+            ("ONBUILD FROM a", "not allowed as an ONBUILD trigger"),
             ("USER a\nUSER b", "only one"),
             ("", "no instruction"),
         ] {

@@ -1,5 +1,5 @@
-//! What is wrong with a Dockerfile, and where: `Dockerfile:7:5: …` with the line below it, as errors of compose
-//! files show it.
+//! Source locations and diagnostics. Errors are printed as `Dockerfile:7:5: …` followed by the
+//! source line, in the same format as Compose file errors.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,15 +7,15 @@ use std::sync::Arc;
 pub(crate) use shoal_proto::text::diagnostic::MOST_SHOWN;
 pub use shoal_proto::text::diagnostic::{Diagnostic, Errors};
 
-/// Characters that are shown of a line or of a word, which may be anybody's.
+/// Maximum number of characters of untrusted input to quote in a diagnostic.
 const LONGEST: usize = 160;
 
-/// A file that places are in.
+/// A source file with a line index.
 #[derive(Debug)]
 pub(crate) struct Source {
     name: String,
     pub(crate) text: String,
-    /// Where each line begins.
+    /// Byte offset of the start of each line.
     lines: Vec<usize>,
 }
 
@@ -27,7 +27,7 @@ impl Source {
     }
 }
 
-/// Where something stands in a file.
+/// A position in a source file.
 #[derive(Clone)]
 pub struct Place {
     source: Arc<Source>,
@@ -39,25 +39,25 @@ impl Place {
         Self { source: Arc::clone(source), at }
     }
 
-    /// From 1.
+    /// Returns the 1-based line number.
     #[must_use]
     pub fn line(&self) -> usize {
         self.source.lines.partition_point(|start| *start <= self.at)
     }
 
-    /// From 1, in characters.
+    /// Returns the 1-based column, counted in characters.
     #[must_use]
     pub fn column(&self) -> usize {
         let before = self.source.text.get(self.source.lines[self.line() - 1]..self.at);
         before.map_or(1, |before| before.chars().count() + 1)
     }
 
-    /// The file from here to a later place in it.
+    /// Returns the source text between this location and `end`.
     pub(crate) fn text_until(&self, end: &Self) -> &str {
         &self.source.text[self.at..end.at]
     }
 
-    /// Says what is wrong here.
+    /// Creates a diagnostic at this location.
     #[must_use]
     pub fn error(&self, message: impl Into<String>) -> Diagnostic {
         let (line, column) = (self.line(), self.column());
@@ -79,7 +79,7 @@ impl fmt::Debug for Place {
     }
 }
 
-/// The beginning of a text.
+/// Truncates `text` to [`LONGEST`] characters, adding an ellipsis if it was longer.
 pub(crate) fn shortened(text: &str) -> String {
     let mut characters = text.chars();
     let mut shown: String = characters.by_ref().take(LONGEST).collect();

@@ -1,4 +1,4 @@
-//! `.dockerignore` and `--exclude`, by the rules of moby/patternmatcher.
+//! Pattern matching for `.dockerignore` and `--exclude`, compatible with moby/patternmatcher.
 
 use std::fmt;
 
@@ -6,10 +6,10 @@ use crate::diagnostic::{Errors, Source, shortened};
 use crate::glob::{self, Token};
 use crate::path::clean;
 
-/// A pattern with an unclosed `[`, a `\` at its end, or only a `!`.
+/// An error for a malformed pattern: an unclosed `[`, a trailing `\` or a lone `!`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PatternError {
-    /// As given, shortened if it is long.
+    /// The offending pattern, truncated if it is long.
     pub pattern: String,
 }
 
@@ -17,7 +17,8 @@ impl fmt::Display for PatternError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{:?} is no pattern: a [ needs its ], a \\ or a ! something behind it",
+            "invalid pattern {:?}: every [ must be closed, and \\ and ! must be followed by a \
+             character",
             self.pattern
         )
     }
@@ -25,28 +26,31 @@ impl fmt::Display for PatternError {
 
 impl std::error::Error for PatternError {}
 
-/// A pattern of paths, which have no slash at their beginning or end.
+/// A glob pattern. Paths to match must have no leading or trailing slash.
 #[derive(Clone)]
 pub struct Pattern {
     text: String,
     tokens: Vec<Token>,
-    /// The characters at its end that stand for themselves.
+    /// The literal suffix of the pattern.
     end: String,
 }
 
 impl Pattern {
-    /// For sources of COPY and ADD: `*` and `?` go through no folder.
+    /// Compiles a COPY or ADD source pattern, in which `*` and `?` do not match `/`.
     ///
     /// # Errors
-    /// A malformed pattern.
+    ///
+    /// Returns an error if the pattern is malformed.
     pub fn of_source(text: &str) -> Result<Self, PatternError> {
         Self::new(text, false)
     }
 
-    /// The same with `**`, which does: for `.dockerignore`, `--exclude` and `--parents`.
+    /// Compiles a pattern in which `**` matches across directories, as used by `.dockerignore`,
+    /// `--exclude` and `--parents`.
     ///
     /// # Errors
-    /// A malformed pattern.
+    ///
+    /// Returns an error if the pattern is malformed.
     pub fn deep(text: &str) -> Result<Self, PatternError> {
         Self::new(text, true)
     }
@@ -54,7 +58,7 @@ impl Pattern {
     fn new(text: &str, deep: bool) -> Result<Self, PatternError> {
         let tokens = glob::of_path(text, deep);
         let mut tokens = tokens.ok_or_else(|| PatternError { pattern: shortened(text) })?;
-        // `**name` is also the end of a name, unless there are other wildcards.
+        // Without other wildcards, `**name` matches any path that ends in `name`.
         let is_end = |end: &str| !end.starts_with('/') && !end.contains(['*', '?', '\\', '[', ']']);
         if deep && text.strip_prefix("**").is_some_and(is_end) && tokens[0] == Token::Folders {
             tokens.splice(..2, [Token::Many { slash: true }]);
@@ -67,20 +71,20 @@ impl Pattern {
         Ok(Self { text: text.to_owned(), tokens, end: end.into_iter().rev().collect() })
     }
 
-    /// Whether it is the pattern of a path.
+    /// Returns whether the pattern matches `path`.
     #[must_use]
     pub fn matches(&self, path: &str) -> bool {
-        // Most paths are told from their end alone.
+        // Fast path: the suffix alone rules out most paths.
         path.ends_with(&self.end) && glob::matches(&self.tokens, path)
     }
 
-    /// Whether it can be the pattern of anything in a folder.
+    /// Returns whether the pattern could match a path under `folder`.
     #[must_use]
     pub fn reaches(&self, folder: &str) -> bool {
         glob::reaches(&self.tokens, &format!("{folder}/"))
     }
 
-    /// The path that it is the pattern of, if that is the only one.
+    /// Returns the literal path if the pattern has no wildcards.
     #[must_use]
     pub fn path(&self) -> Option<&str> {
         let is_plain = self.tokens.iter().all(|token| matches!(token, Token::Char(_)));
@@ -94,7 +98,7 @@ impl fmt::Debug for Pattern {
     }
 }
 
-/// What is left out of a context or of a copy.
+/// Rules that exclude paths from a build context or a copy.
 #[derive(Debug, Clone, Default)]
 pub struct Ignore {
     rules: Vec<Rule>,
@@ -102,12 +106,13 @@ pub struct Ignore {
 
 #[derive(Debug, Clone)]
 struct Rule {
-    /// `!`: what earlier rules leave out is wanted after all.
+    /// Whether this is a `!` rule, which re-includes paths that earlier rules excluded.
     keeps: bool,
     pattern: Pattern,
 }
 
-/// What the rules say about a path. What is in a folder depends on what they say about that.
+/// The result of matching a path against the rules. A directory's result is needed to match its
+/// children.
 #[derive(Debug, Clone, Default)]
 pub struct Matches {
     rules: Vec<bool>,
@@ -115,7 +120,8 @@ pub struct Matches {
 }
 
 impl Matches {
-    /// Whether the path itself is left out. In a folder that is, things can be wanted.
+    /// Returns whether the path itself is excluded. Children of an excluded directory may still be
+    /// re-included.
     #[must_use]
     pub fn is_ignored(&self) -> bool {
         self.is_ignored
@@ -123,10 +129,11 @@ impl Matches {
 }
 
 impl Ignore {
-    /// Reads a `.dockerignore`; its name is for messages.
+    /// Parses a `.dockerignore` file. `name` is used in diagnostics.
     ///
     /// # Errors
-    /// Patterns that are malformed, each with its place.
+    ///
+    /// Returns a diagnostic for each malformed pattern.
     pub fn parse(name: &str, text: &str) -> Result<Self, Errors> {
         let source = Source::new(name, text);
         let mut errors = Errors::default();
@@ -152,10 +159,11 @@ impl Ignore {
         errors.or(all)
     }
 
-    /// Of patterns as `--exclude` has them.
+    /// Creates rules from `--exclude` patterns.
     ///
     /// # Errors
-    /// A malformed pattern.
+    ///
+    /// Returns an error if a pattern is malformed.
     pub fn new<'a>(patterns: impl IntoIterator<Item = &'a str>) -> Result<Self, PatternError> {
         let mut all = Self::default();
         for pattern in patterns {
@@ -174,30 +182,32 @@ impl Ignore {
         Ok(())
     }
 
-    /// Whether nothing is left out.
+    /// Returns whether there are no rules.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.rules.is_empty()
     }
 
-    /// Whether something is wanted after all: `!`.
+    /// Returns whether there are any `!` rules.
     pub(crate) fn has_exceptions(&self) -> bool {
         self.rules.iter().any(|rule| rule.keeps)
     }
 
-    /// Whether some rule is for whatever is in the root.
+    /// Returns whether any rule matches every entry in the context root.
     pub(crate) fn has_all(&self) -> bool {
         self.rules.iter().any(|rule| matches!(&rule.pattern.text[..], "*" | "**" | "**/*"))
     }
 
-    /// What the rules say about a path in a folder about which they say `folder`; in the root that is the default.
+    /// Matches `path` against the rules. `folder` is the result for its parent directory, or the
+    /// default value for a top-level path.
     #[must_use]
     pub fn matches(&self, path: &str, folder: &Matches) -> Matches {
         let mut is_ignored = false;
         let mut rules = Vec::with_capacity(self.rules.len());
         for (number, rule) in self.rules.iter().enumerate() {
             let above = folder.rules.get(number).copied().unwrap_or(false);
-            // A rule that would change nothing isn't asked, and so isn't one that the folder's content goes by.
+            // A rule that cannot change the outcome is skipped, so children do not inherit a match
+            // from it.
             let matched = above || (rule.keeps == is_ignored && rule.pattern.matches(path));
             if matched {
                 is_ignored = !rule.keeps;
@@ -207,13 +217,13 @@ impl Ignore {
         Matches { rules, is_ignored }
     }
 
-    /// Whether a path is left out, by itself or with a folder that it is in.
+    /// Returns whether `path` is excluded, directly or through a parent directory.
     #[must_use]
     pub fn ignores(&self, path: &str) -> bool {
         self.matches_in_all(path).is_ignored
     }
 
-    /// Whether a path is left out, and whatever may be in it.
+    /// Returns whether `path` and everything under it is excluded.
     pub(crate) fn ignores_all_of(&self, path: &str) -> bool {
         self.ignores_all_in(path, &self.matches_in_all(path))
     }
@@ -224,7 +234,7 @@ impl Ignore {
         self.matches(path, &folder)
     }
 
-    /// Whether nothing in a folder can be wanted, so that it need not be read.
+    /// Returns whether everything under `folder` is excluded, so that a walk can skip it.
     #[must_use]
     pub fn ignores_all_in(&self, folder: &str, matches: &Matches) -> bool {
         let mut rules = self.rules.iter().zip(&matches.rules);
@@ -235,7 +245,8 @@ impl Ignore {
     }
 }
 
-/// A pattern without spaces around and the `!` before it, and whether it had one.
+/// Trims whitespace and a leading `!`. Returns whether the `!` was present, and the remaining
+/// pattern.
 fn without_mark(text: &str) -> (bool, &str) {
     let text = text.trim();
     text.strip_prefix('!').map_or((false, text), |pattern| (true, pattern.trim()))

@@ -1,4 +1,4 @@
-//! Texts whose variables are replaced when their instruction's turn comes.
+//! Strings whose variables are expanded when their instruction is evaluated.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,7 +8,7 @@ use crate::expansion_limit::Effort;
 use crate::shell::{self, Style};
 use crate::variable_scope::Scope;
 
-/// A text that may hold variables, quotes and escapes.
+/// An unexpanded string that may contain variables, quotes and escapes.
 #[derive(Clone)]
 pub struct Text {
     raw: String,
@@ -21,38 +21,40 @@ impl Text {
         Self { raw: raw.into(), place, escape }
     }
 
-    /// As written.
+    /// Returns the unexpanded source text.
     #[must_use]
     pub fn raw(&self) -> &str {
         &self.raw
     }
 
-    /// Where it begins.
+    /// Returns the location where the string starts.
     #[must_use]
     pub fn place(&self) -> &Place {
         &self.place
     }
 
-    /// What it says with the values of its variables.
+    /// Expands variables and removes quotes and escapes.
     ///
     /// # Errors
-    /// A quote or `${` without an end, a value that `${NAME?why}` asks for, or more than a megabyte, or than all
-    /// stages may have together.
+    ///
+    /// Fails if a quote or `${` is unterminated, a `${NAME?message}` variable is unset, or the
+    /// result exceeds 1 MiB or the limit shared by all stages.
     pub fn expand(&self, scope: &Scope) -> Result<String, Diagnostic> {
         let word = scope.word(&self.raw, Style::new(self.escape));
         word.map_err(|reason| self.place.error(reason.to_string()))
     }
 
-    /// The same, split into words; quoted spaces split nothing.
+    /// Expands the string and splits it on unquoted whitespace.
     ///
     /// # Errors
-    /// As those of [`Text::expand`].
+    ///
+    /// Fails in the same cases as [`Text::expand`].
     pub fn words(&self, scope: &Scope) -> Result<Vec<String>, Diagnostic> {
         let words = scope.words(&self.raw, Style::new(self.escape));
         words.map_err(|reason| self.place.error(reason.to_string()))
     }
 
-    /// Names of the variables in it.
+    /// Returns the names of the referenced variables.
     pub(crate) fn variables(&self) -> BTreeSet<String> {
         variables(&self.raw, Style::new(self.escape))
     }
@@ -64,14 +66,15 @@ impl fmt::Debug for Text {
     }
 }
 
-/// Names of the variables in a text. What has a value can't fail, so all are found.
+/// Returns the names of the variables referenced in `text`. Each gets a dummy value so that
+/// `${NAME?}` cannot abort the scan.
 pub(crate) fn variables(text: &str, style: Style) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     let found = shell::word(text, style, &Effort::default(), &mut |name| {
         names.insert(name.to_owned());
         Some("x".to_owned())
     });
-    // What is wrong with it is said when it is expanded.
+    // Syntax errors are reported later, during the real expansion.
     drop(found);
     names
 }

@@ -1,9 +1,9 @@
-//! Ports of EXPOSE.
+//! Parses the port specifications of EXPOSE.
 
 use std::net::IpAddr;
 
-/// The ports of a text such as `8080`, `53/udp` or `8000-8010`, as image configurations have them: `8080/tcp`.
-/// None when it is something else. An address and a port of the host before them mean nothing, as in BuildKit.
+/// Expands `8080`, `53/udp` or `8000-8010` into image config keys such as `8080/tcp`. Returns
+/// `None` if `text` is invalid. A leading host address and port are ignored, as in BuildKit.
 #[must_use]
 pub fn exposed_ports(text: &str) -> Option<Vec<String>> {
     let (host, own) = text.rsplit_once(':').unwrap_or(("", text));
@@ -20,7 +20,8 @@ fn range(text: &str) -> Option<(u16, u16)> {
     (0 < first && first <= last).then_some((first, last))
 }
 
-/// `ADDRESS:PORT`, `PORT` or nothing, with as many ports as the container's, or any if that is one.
+/// Validates the host part: `ADDRESS:PORT`, `PORT` or empty. If the container side is a range, the
+/// host range must have the same length.
 fn is_host(text: &str, further: u16) -> bool {
     let (address, port) = text.rsplit_once(':').unwrap_or(("", text));
     let address =
@@ -35,7 +36,7 @@ mod tests {
     use super::exposed_ports;
 
     #[test]
-    fn ports_are_those_of_the_container() {
+    fn parses_container_ports_and_ignores_host_part() {
         for (text, ports) in [
             ("80", &["80/tcp"][..]),
             ("53/UDP", &["53/udp"]),

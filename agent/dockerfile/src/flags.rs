@@ -1,15 +1,16 @@
-//! Options of an instruction, `--NAME=VALUE` before its arguments (BuildKit's `instructions/bflag.go`).
+//! Parses the `--NAME=VALUE` flags that precede an instruction's arguments (BuildKit's
+//! `instructions/bflag.go`).
 
 use shoal_proto::text::suggest::did_you_mean;
 
 use crate::diagnostic::{Diagnostic, Place, shortened};
 use crate::expandable::Text;
 
-/// The options that are written, until each has been asked for.
+/// The flags of an instruction that have not been consumed yet.
 #[derive(Debug)]
 pub(crate) struct Flags {
     given: Vec<Flag>,
-    /// What has been asked for.
+    /// Flag names looked up so far, used for suggestions.
     known: Vec<&'static str>,
 }
 
@@ -34,13 +35,13 @@ impl Flags {
         Self { given: given.collect(), known: Vec::new() }
     }
 
-    /// Takes all of a name.
+    /// Removes and returns all flags called `name`.
     fn take(&mut self, name: &'static str) -> Vec<Flag> {
         self.known.push(name);
         self.given.extract_if(.., |flag| flag.name == name).collect()
     }
 
-    /// The values of an option that can be there more than once.
+    /// Consumes a repeatable flag and returns its values.
     pub(crate) fn all(&mut self, name: &'static str) -> Result<Vec<(Place, String)>, Diagnostic> {
         let value = |Flag { place, value, .. }| match value {
             Some(value) => Ok((place, value)),
@@ -49,7 +50,7 @@ impl Flags {
         self.take(name).into_iter().map(value).collect()
     }
 
-    /// The value of an option that can be there once; an empty one is none.
+    /// Consumes a flag that may appear only once. An empty value counts as absent.
     pub(crate) fn one(
         &mut self,
         name: &'static str,
@@ -59,7 +60,7 @@ impl Flags {
         if all.is_empty() { Ok(last) } else { Err(all[0].0.error(twice(name))) }
     }
 
-    /// The same, as a text that may hold variables.
+    /// Consumes a single-use flag whose value may contain variables.
     pub(crate) fn text(
         &mut self,
         name: &'static str,
@@ -68,7 +69,8 @@ impl Flags {
         Ok(self.one(name)?.map(|(place, value)| Text::new(value, place, escape)))
     }
 
-    /// `--NAME`, `--NAME=true` or `--NAME=false`; none when it is not there.
+    /// Consumes a boolean flag: `--NAME`, `--NAME=true` or `--NAME=false`. Returns `None` if it is
+    /// absent.
     pub(crate) fn switch(&mut self, name: &'static str) -> Result<Option<bool>, Diagnostic> {
         let mut all = self.take(name);
         let Some(flag) = all.pop() else { return Ok(None) };
@@ -80,24 +82,24 @@ impl Flags {
             Some("false") => Ok(Some(false)),
             Some(value) => {
                 let value = shortened(value);
-                Err(flag.place.error(format!("--{name} is true or false, not {value:?}")))
+                Err(flag.place.error(format!("invalid --{name} value {value:?}: expected true or false")))
             }
         }
     }
 
-    /// What nobody has asked for is wrong.
+    /// Reports the first unconsumed flag as unknown.
     pub(crate) fn finish(self, instruction: &str) -> Result<(), Diagnostic> {
         let Some(flag) = self.given.first() else { return Ok(()) };
         let name = shortened(&flag.name);
         let near = did_you_mean(&flag.name, self.known.iter().copied());
         let message = match &self.known[..] {
-            [] => format!("{instruction} has no options, such as --{name}"),
-            _ => format!("{instruction} has no option --{name}{near}"),
+            [] => format!("unknown flag --{name}: {instruction} takes no flags"),
+            _ => format!("unknown flag --{name} for {instruction}{near}"),
         };
         Err(flag.place.error(message))
     }
 }
 
 fn twice(name: &str) -> String {
-    format!("--{name} is there twice")
+    format!("duplicate flag --{name}")
 }

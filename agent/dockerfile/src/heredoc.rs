@@ -1,4 +1,5 @@
-//! Files that stand in a Dockerfile: `<<NAME`, their lines, `NAME` (Dockerfile reference, "Here-Documents").
+//! Heredocs: inline files delimited by `<<NAME` and `NAME` (Dockerfile reference,
+//! "Here-Documents").
 
 use std::collections::BTreeSet;
 
@@ -8,29 +9,29 @@ use crate::expansion_limit::Effort;
 use crate::shell::{self, Style};
 use crate::variable_scope::Scope;
 
-/// Lines of a Dockerfile that are a file for an instruction.
+/// An inline file attached to an instruction.
 #[derive(Debug, Clone)]
 pub struct Heredoc {
-    /// The word that ends it, which is also the file's name where COPY and ADD put it.
+    /// The delimiter, which COPY and ADD also use as the file name.
     pub name: String,
-    /// As they stand in the Dockerfile.
+    /// The raw body as written in the Dockerfile.
     pub(crate) lines: String,
     marker: Marker,
     place: Place,
 }
 
-/// `<<NAME`, `<<-NAME`, `<<"NAME"`
+/// A heredoc opener: `<<NAME`, `<<-NAME` or `<<"NAME"`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Marker {
     pub(crate) name: String,
-    /// `<<-`: tabs at the beginning of lines are left out.
+    /// Whether leading tabs are stripped (`<<-`).
     pub(crate) tabs: bool,
-    /// None of the name is quoted: variables are replaced.
+    /// Whether variables are expanded. True if no part of the delimiter is quoted.
     expands: bool,
 }
 
 impl Marker {
-    /// Reads a word that is one.
+    /// Parses `word` as a heredoc opener.
     pub(crate) fn read(word: &str) -> Option<Self> {
         let name = word.trim_start_matches(|c: char| c.is_ascii_digit()).strip_prefix("<<")?;
         let (name, tabs) = match name.strip_prefix('-') {
@@ -44,20 +45,20 @@ impl Marker {
         let style = Style { keep_unset: true, ..Style::new('\\') };
         let words = |style| shell::words(name, style, &Effort::default(), &mut |_| None).ok();
         let [name] = <[String; 1]>::try_from(words(style)?).ok()?;
-        // The quotes that are lost are not the name's own.
+        // The delimiter is quoted if lexing removed any quote characters.
         let quotes = |text: &str| text.matches(['\'', '"']).count();
         let quoted = words(Style { keep_quotes: true, ..style })?.concat();
         Some(Self { expands: quotes(&name) == quotes(&quoted), name, tabs })
     }
 
-    /// Those of an instruction's line, in their order.
+    /// Returns the heredoc openers in `line`, in order.
     pub(crate) fn all(line: &str) -> Vec<Self> {
         if !line.contains("<<") {
             return Vec::new();
         }
         let style =
             Style { keep_quotes: true, keep_escapes: true, keep_unset: true, ..Style::new('\\') };
-        // A line whose quotes have no end has no heredocs.
+        // A line with an unterminated quote has no heredocs.
         let words =
             shell::words(line, style, &Effort::default(), &mut |_| None).unwrap_or_default();
         words.iter().filter_map(|word| Self::read(word)).collect()
@@ -69,12 +70,12 @@ impl Heredoc {
         Self { name: marker.name.clone(), lines, marker, place }
     }
 
-    /// Where its lines begin.
+    /// Returns the location where the body starts.
     pub(crate) fn place(&self) -> &Place {
         &self.place
     }
 
-    /// Its lines, without the tabs that `<<-` leaves out.
+    /// Returns the body, with leading tabs stripped for `<<-`.
     #[must_use]
     pub fn content(&self) -> String {
         if !self.marker.tabs {
@@ -84,11 +85,13 @@ impl Heredoc {
         lines.map(|line| line.trim_start_matches('\t')).collect()
     }
 
-    /// The file that COPY and ADD make of it: with the values of variables, unless its name is quoted.
+    /// Returns the file contents for COPY and ADD. Variables are expanded unless the delimiter is
+    /// quoted.
     ///
     /// # Errors
-    /// A `${` without an end, a value that `${NAME?why}` asks for, or more than a megabyte, or than all
-    /// stages may have together.
+    ///
+    /// Fails if a `${` is unterminated, a `${NAME?message}` variable is unset, or the result
+    /// exceeds 1 MiB or the limit shared by all stages.
     pub fn expand(&self, scope: &Scope) -> Result<String, Diagnostic> {
         let content = self.content();
         if !self.marker.expands {
@@ -105,7 +108,7 @@ impl Heredoc {
         }
     }
 
-    /// Quotes are the file's own.
+    /// Returns the lexer options for a heredoc body, in which quotes are literal.
     fn style() -> Style {
         Style { ignore_quotes: true, ..Style::new('\\') }
     }

@@ -1,12 +1,14 @@
-//! Dockerfiles, read as BuildKit reads them (Dockerfile reference; moby/buildkit, `frontend/dockerfile`).
-//! Pure: texts, arguments and what base images say come in, data comes out.
+//! A BuildKit-compatible Dockerfile parser and planner (Dockerfile reference; moby/buildkit,
+//! `frontend/dockerfile`). The crate does no I/O: callers supply the source, build arguments and
+//! base image configs.
 //!
-//! 1. [`Dockerfile::parse`] makes stages of instructions. What may hold variables is a [`Text`].
-//! 2. [`Dockerfile::plan`] finds the stages that a target needs, and what each begins with.
-//! 3. A [`StageState`] follows a stage's instructions one by one: what its variables are ([`Scope`]) and how
-//!    its image is to be run ([`RunConfig`]). RUN, COPY and ADD are whoever builds to do, by what the state
-//!    says before them.
-//! 4. [`Dockerfile::check`] warns of what people get wrong, with BuildKit's names of the rules.
+//! 1. [`Dockerfile::parse`] splits the file into stages. Values that may contain variables are
+//!    [`Text`]s.
+//! 2. [`Dockerfile::plan`] finds the stages that a target requires and resolves their bases.
+//! 3. [`StageState`] applies a stage's instructions in order, tracking its variables ([`Scope`])
+//!    and image config ([`RunConfig`]). The caller executes RUN, COPY and ADD using the current
+//!    state.
+//! 4. [`Dockerfile::check`] reports lint warnings under BuildKit's rule names.
 //!
 //! ```
 //! use shoal_dockerfile::{Dockerfile, Kind, Origin, PlanOptions, RunConfig, StageState};
@@ -18,11 +20,11 @@
 //! for &number in &plan.order {
 //!     let stage = &file.stages[number];
 //!     let mut state = match &plan.stages[number].base {
-//!         Origin::Stage(base) => built[*base].as_ref().expect("it came before").inherit(),
-//!         _ => StageState::new(&plan.globals, RunConfig::new()), // an image's `config`; empty: scratch
+//!         Origin::Stage(base) => built[*base].as_ref().expect("base is built first").inherit(),
+//!         _ => StageState::new(&plan.globals, RunConfig::new()), // the base image config
 //!     };
-//!     state.count(0, &stage.place)?; // what it has of its base
-//!     let triggers = state.take_triggers(stage)?; // the base's ONBUILD
+//!     state.count(0, &stage.location)?; // account for the inherited config
+//!     let triggers = state.take_triggers(stage)?; // ONBUILD triggers of the base
 //!     for instruction in triggers.iter().chain(&stage.instructions) {
 //!         match &instruction.kind {
 //!             Kind::Run(run) => drop((state.process(run), state.mounts(run)?, state.scope().environment())),
@@ -35,9 +37,9 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! The crate `parse-dockerfile` falls short of this: it knows no heredoc behind other words and no second one,
-//! leaves ENV, LABEL, ARG and `--mount` as one text, takes the escapes off that variables need, and stops
-//! at the first error.
+//! The `parse-dockerfile` crate is not used because it supports neither multiple heredocs nor
+//! heredocs after other words, leaves ENV, LABEL, ARG and `--mount` unparsed, strips escapes that
+//! variable expansion needs, and stops at the first error.
 
 mod commit_changes;
 mod diagnostic;
@@ -74,53 +76,56 @@ pub use plan::{Origin, Plan, PlanOptions, PlannedStage};
 pub use stage_state::{Process, RunConfig, Script, StageState};
 pub use variable_scope::Scope;
 
-/// A file that was understood.
+/// A parsed Dockerfile.
 #[derive(Debug, Clone)]
 pub struct Dockerfile {
-    /// `# syntax=`: the frontend that it asks for. Only Dockerfile's own are let through.
+    /// The frontend requested by `# syntax=`. Only the standard Dockerfile frontends are accepted.
     pub syntax: Option<String>,
-    /// ARG before the first FROM.
+    /// The ARG instructions before the first FROM.
     pub globals: Vec<Instruction>,
-    /// In the file's order; never empty.
+    /// The build stages in file order. Never empty.
     pub stages: Vec<Stage>,
     pub(crate) checks: directive::Checks,
-    /// Continuations that hold an empty line.
+    /// Locations of empty continuation lines.
     pub(crate) gaps: Vec<Place>,
 }
 
-/// From one FROM to the next.
+/// A build stage: a FROM and the instructions up to the next FROM.
 #[derive(Debug, Clone)]
 pub struct Stage {
-    /// Of its FROM.
+    /// The location of the FROM instruction.
     pub place: Place,
-    /// Its FROM, in one line.
+    /// The source text of the FROM instruction, joined into one line.
     pub original: String,
-    /// After AS, in lower case.
+    /// The stage name given after AS, in lower case.
     pub name: Option<String>,
-    /// An image, a stage or `scratch`; [`PlannedStage::base`] says which.
+    /// The unresolved base: an image, a stage or `scratch`. See [`PlannedStage::base`] for the
+    /// resolved value.
     pub base: Text,
-    /// `--platform`
+    /// The value of `--platform`.
     pub platform: Option<Text>,
-    /// All but the FROM.
+    /// The instructions after FROM.
     pub instructions: Vec<Instruction>,
     pub(crate) comments: Vec<String>,
 }
 
-/// One instruction but FROM.
+/// Any instruction other than FROM.
 #[derive(Debug, Clone)]
 pub struct Instruction {
-    /// Where it begins.
+    /// The location where the instruction starts.
     pub place: Place,
-    /// As written, with its continuations in one line and without heredocs' contents: for the history.
+    /// The source text for the image history, with continuation lines joined and heredoc bodies
+    /// omitted.
     pub original: String,
-    /// What it says.
+    /// The instruction type and its arguments.
     pub kind: Kind,
     pub(crate) comments: Vec<String>,
 }
 
-/// What an instruction says. Texts without variables are plain strings.
+/// An instruction type with its arguments. Values that are not subject to variable expansion are
+/// plain strings.
 #[derive(Debug, Clone)]
-#[allow(missing_docs)] // each is described where its type is, or by the Dockerfile reference
+#[allow(missing_docs)] // see the payload types and the Dockerfile reference
 pub enum Kind {
     Add(Add),
     Arg(Vec<Argument>),
@@ -132,7 +137,7 @@ pub enum Kind {
     HealthCheck(HealthCheck),
     Label(Vec<Pair>),
     Maintainer(String),
-    /// The instruction to put off, with its heredocs.
+    /// The source text of the trigger instruction, including its heredocs.
     OnBuild(String),
     Run(Run),
     Shell(Vec<String>),
@@ -145,115 +150,118 @@ pub enum Kind {
 /// `NAME` or `NAME=DEFAULT` of an ARG.
 #[derive(Debug, Clone)]
 pub struct Argument {
-    /// As written.
+    /// The argument name, without variable expansion.
     pub name: String,
-    /// Without one it is unset until somebody gives a value.
+    /// The default value. If `None`, the argument is unset unless the build supplies a value.
     pub default: Option<Text>,
 }
 
 /// `NAME=VALUE` of an ENV or a LABEL.
 #[derive(Debug, Clone)]
 pub struct Pair {
-    /// May hold variables, too.
+    /// The key, which may contain variables.
     pub name: Text,
-    /// Empty for `NAME=`.
+    /// The value, which is empty for `NAME=`.
     pub value: Text,
-    /// `NAME VALUE`, the older form.
+    /// Whether the legacy `NAME VALUE` form was used.
     pub(crate) legacy: bool,
 }
 
-/// Both forms of a command.
+/// A command in shell form or exec form.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// A line for the shell (SHELL, else `/bin/sh -c`).
+    /// Shell form: a command line passed to the SHELL (`/bin/sh -c` by default).
     Shell(String),
-    /// `["PROGRAM", "ARGUMENT"]`, run as it is; may be empty.
+    /// Exec form: `["PROGRAM", "ARGUMENT"]`, run without a shell. May be empty.
     Exec(Vec<String>),
 }
 
-/// RUN. [`StageState::process`] and [`StageState::mounts`] say what to start, and with what.
+/// A RUN instruction. Resolve it with [`StageState::process`] and [`StageState::mounts`].
 #[derive(Debug, Clone)]
 pub struct Run {
-    /// Never empty.
+    /// The command to run. Never empty.
     pub command: Command,
-    /// In their order; only with a shell's line.
+    /// The heredocs in source order. Only the shell form can have any.
     pub heredocs: Vec<Heredoc>,
-    /// `--mount`, before variables are replaced.
+    /// The `--mount` flags before variable expansion.
     pub mounts: Vec<MountOptions>,
-    /// `--network`
+    /// The network mode (`--network`).
     pub network: Network,
-    /// `--security=insecure`
+    /// Whether `--security=insecure` is set.
     pub insecure: bool,
 }
 
-/// `--network` of a RUN.
+/// The network mode of a RUN instruction (`--network`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Network {
-    /// What the build was asked for.
+    /// Use the network mode of the build.
     #[default]
     Default,
-    /// Loopback alone.
+    /// Provide only a loopback interface.
     None,
-    /// The host's.
+    /// Use the host network.
     Host,
 }
 
-/// COPY.
+/// A COPY instruction.
 #[derive(Debug, Clone)]
 pub struct Copy {
-    /// What, and where to.
+    /// The sources, destination and file options.
     pub files: Files,
-    /// `--from`: a stage, its number, an image or a named context ([`Plan::origin`]); else the context.
+    /// The value of `--from`: a stage name or index, an image or a named context (see
+    /// [`Plan::origin`]). `None` means the build context.
     pub from: Option<String>,
-    /// `--parents`: folders of the sources are kept, from `/./` on if they have one.
+    /// Whether to preserve the parent directories of the sources (`--parents`), starting at `/./`
+    /// if present.
     pub parents: bool,
 }
 
-/// ADD. Sources may be URLs and git repositories.
+/// An ADD instruction. Sources may also be URLs and Git repositories.
 #[derive(Debug, Clone)]
 pub struct Add {
-    /// What, and where to.
+    /// The sources, destination and file options.
     pub files: Files,
-    /// `--checksum`: `sha256:…`, or a commit.
+    /// The expected `sha256:…` digest or Git commit (`--checksum`).
     pub checksum: Option<Text>,
-    /// `--keep-git-dir`
+    /// Whether to keep the `.git` directory (`--keep-git-dir`).
     pub keep_git_dir: Option<bool>,
-    /// `--unpack`; else archives of the context are unpacked and those from URLs not.
+    /// Whether to extract archives (`--unpack`). By default, local archives are extracted and
+    /// downloaded archives are not.
     pub unpack: Option<bool>,
 }
 
-/// What COPY and ADD have alike.
+/// The arguments shared by COPY and ADD.
 #[derive(Debug, Clone)]
 pub struct Files {
-    /// Paths, with wildcards ([`Pattern`]).
+    /// Source paths, which may contain wildcards (see [`Pattern`]).
     pub sources: Vec<Text>,
-    /// Files that stand in the Dockerfile; they are named as the heredocs are.
+    /// Inline source files, each named after its heredoc delimiter.
     pub heredocs: Vec<Heredoc>,
-    /// A folder if it ends in `/`; from the working directory.
+    /// The destination, resolved against the working directory. A trailing `/` denotes a directory.
     pub destination: Text,
-    /// `--chown`: `USER[:GROUP]`, names or numbers.
+    /// The owner as `USER[:GROUP]`, by name or ID (`--chown`).
     pub chown: Option<Text>,
-    /// `--chmod`: octal, or symbolic as `u=rwX,go=rX`.
+    /// The file mode, in octal or in symbolic form such as `u=rwX,go=rX` (`--chmod`).
     pub chmod: Option<Text>,
-    /// `--link`: a layer by itself, whatever is below it.
+    /// Whether to create a layer that is independent of the preceding layers (`--link`).
     pub link: bool,
-    /// `--exclude`
+    /// Patterns of paths to skip (`--exclude`).
     pub exclude: Ignore,
 }
 
-/// HEALTHCHECK. Without a test: NONE. What is zero is the default.
+/// A HEALTHCHECK instruction. Zero values select the defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HealthCheck {
-    /// After CMD.
+    /// The command to run, or `None` for `HEALTHCHECK NONE`.
     pub test: Option<Command>,
-    /// `--interval`
+    /// Time between checks (`--interval`).
     pub interval: std::time::Duration,
-    /// `--timeout`
+    /// Time limit for one check (`--timeout`).
     pub timeout: std::time::Duration,
-    /// `--start-period`
+    /// Startup period during which failures are not counted (`--start-period`).
     pub start_period: std::time::Duration,
-    /// `--start-interval`
+    /// Time between checks during the start period (`--start-interval`).
     pub start_interval: std::time::Duration,
-    /// `--retries`
+    /// Consecutive failures needed to report unhealthy (`--retries`).
     pub retries: u32,
 }

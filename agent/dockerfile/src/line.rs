@@ -1,25 +1,26 @@
-//! Lines as instructions have them: continuations joined, comments left out (BuildKit's `parser.Parse`).
+//! Splits a Dockerfile into logical lines by joining continuations and removing comments
+//! (BuildKit's `parser.Parse`).
 
 use std::sync::Arc;
 
 use crate::diagnostic::{Place, Source};
 
-/// One instruction's text. It knows where each part of it stands in the file.
+/// A logical line: the text of one instruction, with a mapping back to source offsets.
 #[derive(Debug)]
 pub(crate) struct Line {
-    /// Without the ends of its lines.
+    /// The joined text without line terminators.
     pub(crate) text: String,
-    /// The comments above it.
+    /// The comment lines above the instruction.
     pub(crate) comments: Vec<String>,
-    /// The first empty line within it.
+    /// The location of the first empty continuation line.
     pub(crate) gap: Option<Place>,
     source: Arc<Source>,
-    /// Where parts begin: in the text, and in the file.
+    /// The start of each physical line as `(offset in text, offset in file)`.
     parts: Vec<(usize, usize)>,
 }
 
 impl Line {
-    /// Where a byte of the text stands in the file.
+    /// Returns the source location of byte `at` of the logical line.
     pub(crate) fn place(&self, at: usize) -> Place {
         let part = self.parts.partition_point(|(start, _)| *start <= at).saturating_sub(1);
         let (start, in_file) = self.parts[part];
@@ -32,27 +33,27 @@ impl Line {
     }
 }
 
-/// Reads a file line by line.
+/// A reader of logical lines.
 #[derive(Debug)]
 pub(crate) struct Lines {
     source: Arc<Source>,
     at: usize,
-    /// Continues a line at its end, and takes the meaning from what follows elsewhere.
+    /// The escape character, which also marks a line continuation.
     pub(crate) escape: char,
 }
 
 impl Lines {
-    /// From a byte of the file on.
+    /// Creates a reader that starts at byte offset `at`.
     pub(crate) fn new(source: &Arc<Source>, at: usize, escape: char) -> Self {
         Self { source: Arc::clone(source), at, escape }
     }
 
-    /// Where the next line begins.
+    /// Returns the location of the next line.
     pub(crate) fn place(&self) -> Place {
         Place::new(&self.source, self.at)
     }
 
-    /// The next instruction; none at the end of the file.
+    /// Reads the next logical line, or returns `None` at the end of the file.
     pub(crate) fn next(&mut self) -> Option<Line> {
         let source = Arc::clone(&self.source);
         let mut comments = Vec::new();
@@ -105,7 +106,8 @@ impl Lines {
         }
     }
 
-    /// The lines up to one that is the name alone; none when there is no such line.
+    /// Reads a heredoc body up to the delimiter line `name`. Returns `None` if the delimiter is
+    /// missing.
     pub(crate) fn heredoc(&mut self, name: &str, tabs: bool) -> Option<String> {
         let source = Arc::clone(&self.source);
         let begin = self.at;
@@ -119,7 +121,7 @@ impl Lines {
         None
     }
 
-    /// Goes on to the next line of the file; returns where this one begins.
+    /// Consumes one physical line and returns its start offset.
     fn physical(&mut self) -> Option<usize> {
         let start = self.at;
         let rest = &self.source.text[start..];
@@ -130,7 +132,8 @@ impl Lines {
         Some(start)
     }
 
-    /// The line without the escape at its end, and whether it had one: a single one.
+    /// Strips a trailing continuation character and reports whether there was one. A doubled escape
+    /// character is not a continuation.
     fn continued<'a>(&self, line: &'a str) -> (&'a str, bool) {
         let part = line.trim_end_matches([' ', '\t']).strip_suffix(self.escape);
         match part.filter(|part| !part.ends_with(self.escape)) {

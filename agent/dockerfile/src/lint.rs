@@ -1,5 +1,6 @@
-//! What people get wrong although it can be built. The rules and their names are BuildKit's
-//! (docs.docker.com/reference/build-checks); `# check=` turns them off or makes them errors.
+//! Lint checks for common Dockerfile mistakes. The rules and their names follow BuildKit
+//! (docs.docker.com/reference/build-checks). The `# check=` directive skips rules or turns warnings
+//! into errors.
 
 mod file;
 mod stage;
@@ -10,27 +11,30 @@ use crate::diagnostic::{Diagnostic, Errors, MOST_SHOWN, Place};
 use crate::directive::Checks;
 use crate::{Dockerfile, Ignore, Plan, PlanOptions, RunConfig};
 
-/// The argument that says which rules warn, in the place of `# check=`.
+/// Build argument that overrides the `# check=` directive.
 const CHECK: &str = "BUILDKIT_DOCKERFILE_CHECK";
 
-/// Something that is no error.
+/// A lint warning.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Warning {
-    /// BuildKit's name, such as `JSONArgsRecommended`.
+    /// The BuildKit rule name, such as `JSONArgsRecommended`.
     pub rule: &'static str,
     /// The problem, without the rule name or the source location.
     pub message: String,
-    /// What it is about; the message begins with the rule.
+    /// The source location and message. The message starts with the rule name.
     pub diagnostic: Diagnostic,
 }
 
 impl Dockerfile {
-    /// Warns of what is in the file, and in the stages that the plan needs. `bases` has the `config` of the images
-    /// that stages begin with, by the stages' numbers; without it their variables are not known, and not
-    /// missed. `ignore` is what the context leaves out.
+    /// Lints the Dockerfile and the stages that `plan` requires.
+    ///
+    /// `bases` maps stage indexes to base image configs. Undefined variables are not reported for a
+    /// stage whose base config is missing. `ignore` holds the context's `.dockerignore` rules.
     ///
     /// # Errors
-    /// The warnings, if the file or whoever builds says `error=true`.
+    ///
+    /// Returns the warnings as errors if `# check=` or `BUILDKIT_DOCKERFILE_CHECK` sets
+    /// `error=true`. Also fails if that build argument is invalid.
     pub fn check(
         &self,
         plan: &Plan,
@@ -63,7 +67,8 @@ struct Log<'a> {
 }
 
 impl Log<'_> {
-    /// The comments are those above the instruction.
+    /// Records a warning if `rule` is enabled. `comments` are the comment lines above the
+    /// instruction.
     fn warn(
         &mut self,
         rule: &'static str,
@@ -85,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_builds_says_which_rules_warn() {
+    fn build_arg_overrides_check_directive() {
         let rules = |own: &str, given: Option<&str>| {
             let text = format!("# check={own}\nFROM scratch as base\ncopy a .\n");
             let file = Dockerfile::parse("Dockerfile", &text).unwrap();
@@ -106,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_source_that_is_left_out_is_told_unless_something_of_it_is_wanted() {
+    fn warns_about_ignored_source_unless_reincluded() {
         for (ignore, source, is_told) in [
             ("sub", "sub/a", true),
             ("sub\n!sub/b", "sub/a", true),

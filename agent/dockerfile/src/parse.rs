@@ -1,4 +1,4 @@
-//! From a file's lines to its stages.
+//! Groups the instructions of a Dockerfile into stages.
 
 use crate::diagnostic::{Diagnostic, Errors, Place, Source, shortened};
 use crate::directive::Directives;
@@ -7,10 +7,11 @@ use crate::line::{Line, Lines};
 use crate::{Dockerfile, Instruction, Kind, Stage, tokenize};
 
 impl Dockerfile {
-    /// Reads a file; its name is for messages.
+    /// Parses a Dockerfile. `name` is used in diagnostics.
     ///
     /// # Errors
-    /// Everything that is wrong with it, each with its place.
+    ///
+    /// Returns the syntax errors with their locations.
     pub fn parse(name: &str, text: &str) -> Result<Self, Errors> {
         let source = Source::new(name, text);
         let Directives { syntax, escape, checks, end } = Directives::read(&source)?;
@@ -27,8 +28,8 @@ impl Dockerfile {
             }
         }
         if file.stages.is_empty() && errors.as_slice().is_empty() {
-            let what = if is_empty { "the file is empty" } else { "there is no FROM" };
-            let message = format!("{what}: a Dockerfile begins with FROM IMAGE, or FROM scratch");
+            let what = if is_empty { "the file is empty" } else { "no FROM instruction found" };
+            let message = format!("{what}: a Dockerfile must begin with FROM IMAGE or FROM scratch");
             errors.push(Place::new(&source, 0).error(message));
         }
         errors.or(file)
@@ -46,7 +47,7 @@ impl Dockerfile {
             Some(stage) => stage.instructions.push(instruction),
             None if is_argument => self.globals.push(instruction),
             None => {
-                let message = format!("{name} stands above the first FROM, where only ARG can be");
+                let message = format!("{name} cannot appear before the first FROM; only ARG is allowed there");
                 return Err(instruction.place.error(message));
             }
         }
@@ -61,16 +62,16 @@ impl Instruction {
         Ok(Self { place: line.place(0), original, kind, comments: line.comments.clone() })
     }
 
-    /// Reads an instruction that stands in no file; the name is for messages.
+    /// Parses a single instruction outside of a Dockerfile. `name` is used in diagnostics.
     pub(crate) fn alone(name: &str, text: &str) -> Result<Self, Errors> {
         let source = Source::new(name, text);
         let mut lines = Lines::new(&source, 0, '\\');
         let start = lines.place();
-        let line = lines.next().ok_or_else(|| start.error("there is no instruction"))?;
+        let line = lines.next().ok_or_else(|| start.error("no instruction found"))?;
         let instruction = Self::read(&line, &mut lines)?;
         match lines.next() {
             None => Ok(instruction),
-            Some(second) => Err(second.place(0).error("there can be only one instruction").into()),
+            Some(second) => Err(second.place(0).error("only one instruction is allowed").into()),
         }
     }
 }
@@ -84,13 +85,13 @@ fn stage(line: &Line, lines: &mut Lines) -> Result<Stage, Diagnostic> {
             let lower = name.to_ascii_lowercase();
             let is_part = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
             if !lower.starts_with(|c: char| c.is_ascii_lowercase()) || !lower.chars().all(is_part) {
-                let rule = "want a letter first, then letters, digits, - _ or .";
-                let message = format!("{:?} can't be a stage's name: {rule}", shortened(name));
+                let rule = "must start with a letter and contain only letters, digits, '-', '_' and '.'";
+                let message = format!("invalid stage name {:?}: {rule}", shortened(name));
                 return Err(statement.place(place).error(message));
             }
             (statement.text(at, base), Some(lower))
         }
-        _ => return Err(statement.place(0).error("want FROM IMAGE, or FROM IMAGE AS NAME")),
+        _ => return Err(statement.place(0).error("expected FROM IMAGE or FROM IMAGE AS NAME")),
     };
     statement.flags.finish("FROM")?;
     Ok(Stage {

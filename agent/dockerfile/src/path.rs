@@ -1,7 +1,7 @@
-//! Paths as texts.
+//! Lexical path manipulation.
 
-/// The shortest path that means the same: no `.`, no `..` that could be left out, no doubled slashes; `.` for
-/// nothing (Go's `path.Clean`).
+/// Normalizes a path like Go's `path.Clean`, removing `.`, redundant `..` and repeated slashes. An
+/// empty result becomes `.`.
 pub(crate) fn clean(path: &str) -> String {
     let root = if path.starts_with('/') { "/" } else { "" };
     let mut parts: Vec<&str> = Vec::new();
@@ -9,7 +9,7 @@ pub(crate) fn clean(path: &str) -> String {
         match part {
             "" | "." => {}
             ".." if parts.last().is_some_and(|last| *last != "..") => drop(parts.pop()),
-            // There is nothing above the root.
+            // `/..` is the same as `/`.
             ".." if !root.is_empty() => {}
             part => parts.push(part),
         }
@@ -18,7 +18,7 @@ pub(crate) fn clean(path: &str) -> String {
     if clean.is_empty() { ".".to_owned() } else { clean }
 }
 
-/// A path as seen from a folder, which is absolute.
+/// Resolves `path` against `folder` and returns a normalized absolute path.
 pub(crate) fn join(folder: &str, path: &str) -> String {
     if path.starts_with('/') { clean(path) } else { clean(&format!("/{folder}/{path}")) }
 }

@@ -1,4 +1,4 @@
-//! Which stages a target needs, and where each of them gets its files.
+//! Build planning: resolves stage bases and finds the stages that a target depends on.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,71 +8,75 @@ use crate::diagnostic::{Diagnostic, Errors, Place, shortened};
 use crate::variable_scope::Scope;
 use crate::{Dockerfile, Instruction, Kind, Stage};
 
-/// Names of stages that fit into a message.
+/// Maximum number of stage names to list in an error message.
 const MOST_NAMED: usize = 20;
 
-/// What a build is asked for, as far as the Dockerfile means something else by it.
+/// Build options that affect how a Dockerfile is interpreted.
 #[derive(Debug, Clone, Default)]
 pub struct PlanOptions {
-    /// A stage's name or number; none: the last one.
+    /// The name or index of the target stage. Defaults to the last stage.
     pub target: Option<String>,
-    /// `--build-arg`
+    /// Build arguments (`--build-arg`).
     pub arguments: BTreeMap<String, String>,
-    /// What the build runs on, such as `linux/arm64/v8`.
+    /// The platform of the build host, such as `linux/arm64/v8`.
     pub build_platform: String,
-    /// What the image is for.
+    /// The platform of the image being built.
     pub target_platform: String,
-    /// Names of further contexts. They stand for stages and images of the same name.
+    /// Names of additional build contexts, which override stages and images of the same name.
     pub contexts: BTreeSet<String>,
 }
 
-/// The way to a target.
+/// The stages required to build a target, and their dependencies.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// The stage to build.
+    /// The index of the target stage.
     pub target: usize,
-    /// The stages that it needs and itself, each behind those that it needs.
+    /// Indexes of the target and the stages it requires, in dependency order.
     pub order: Vec<usize>,
-    /// What there is to know of each stage of the file, needed or not.
+    /// Planning results for every stage in the file, including unused stages.
     pub stages: Vec<PlannedStage>,
-    /// The variables above the first FROM, which stages begin with by [`StageState::new`](crate::StageState::new).
+    /// The variables declared before the first FROM. Pass them to
+    /// [`StageState::new`](crate::StageState::new).
     pub globals: Scope,
     contexts: BTreeSet<String>,
-    /// The stages of a name, from above.
+    /// Stage indexes by name, in file order.
     names: BTreeMap<String, Vec<usize>>,
 }
 
-/// What a stage needs before it can begin.
+/// The resolved base and dependencies of a stage.
 #[derive(Debug, Clone)]
 pub struct PlannedStage {
-    /// What it begins with.
+    /// The base of the stage.
     pub base: Origin,
-    /// `--platform` of its base; none: the target's.
+    /// The value of `FROM --platform`, or `None` for the target platform.
     pub platform: Option<String>,
-    /// Stages that it and its instructions use. ONBUILD of an image may ask for more: [`Plan::origin`].
+    /// Indexes of the stages this stage depends on. ONBUILD triggers of a base image may add more;
+    /// see [`Plan::origin`].
     pub needs: BTreeSet<usize>,
-    /// A context of its name stands for it: its instructions are not followed.
+    /// Whether a named context overrides the stage, in which case its instructions are skipped.
     pub is_replaced: bool,
 }
 
-/// Where files come from.
+/// The source that a FROM or `--from` refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
-    /// Nothing.
+    /// An empty filesystem.
     Scratch,
-    /// A stage, by its number.
+    /// A stage, identified by its index.
     Stage(usize),
-    /// A context with a name.
+    /// A named build context.
     Context(String),
-    /// An image, as it is written.
+    /// An image reference, not normalized.
     Image(String),
 }
 
 impl Dockerfile {
-    /// Finds the stages that a target needs.
+    /// Finds the stages required to build the target.
     ///
     /// # Errors
-    /// A target that is not there, a FROM whose variables have no value, a stage that uses itself or one below.
+    ///
+    /// Fails if the target does not exist, a FROM expands to an empty string, or a stage refers to
+    /// itself or to a later stage.
     pub fn plan(&self, options: &PlanOptions) -> Result<Plan, Errors> {
         let mut names: BTreeMap<String, Vec<usize>> = BTreeMap::new();
         for (number, stage) in self.stages.iter().enumerate() {
@@ -94,7 +98,7 @@ impl Dockerfile {
         }
         let mut plan = errors.or(plan)?;
         let mut errors = Errors::default();
-        // A stage uses only those above it, so that all who need one come before it from below.
+        // Stages depend only on earlier stages, so one reverse pass finds all dependencies.
         let mut needed = BTreeSet::from([target]);
         for number in (0..=target).rev() {
             if let Origin::Stage(base) = plan.stages[number].base {
@@ -127,16 +131,17 @@ impl Dockerfile {
         by_name.or_else(by_number).ok_or_else(|| {
             let near = did_you_mean(target, names.keys().map(String::as_str));
             let known = match names.len() {
-                0 => "no stage has a name".to_owned(),
-                1..=MOST_NAMED => format!("want {}", any_of(names.keys().map(String::as_str))),
-                count => format!("there are {count} others"),
+                0 => "the Dockerfile has no named stages".to_owned(),
+                1..=MOST_NAMED => format!("expected {}", any_of(names.keys().map(String::as_str))),
+                count => format!("the Dockerfile has {count} named stages"),
             };
             let target = shortened(target);
-            self.stages[last].place.error(format!("there is no stage {target:?}{near}: {known}"))
+            self.stages[last].place.error(format!("unknown target stage {target:?}{near}: {known}"))
         })
     }
 
-    /// The variables that every FROM can have, and every stage can ask for.
+    /// Evaluates the global arguments, which every FROM can use and every stage can import with
+    /// ARG.
     pub(crate) fn globals(
         &self,
         options: &PlanOptions,
@@ -169,17 +174,18 @@ impl Dockerfile {
 }
 
 impl Plan {
-    /// Where an instruction of a stage gets files by `--from` or a mount's `from=`: a stage above it, a further
-    /// context, or an image.
+    /// Resolves a `--from` or mount `from=` value in `stage` to an earlier stage, a named context
+    /// or an image.
     ///
     /// # Errors
-    /// The stage itself, one below it, or a number that no stage has.
+    ///
+    /// Fails if `from` refers to the current stage, a later stage or an out-of-range index.
     pub fn origin(&self, stage: usize, from: &str, place: &Place) -> Result<Origin, Diagnostic> {
         if let Ok(number) = from.parse::<usize>() {
             return match number {
                 above if above < stage => Ok(Origin::Stage(above)),
                 _ if number < self.stages.len() => Err(place.error(self.too_late(stage, number))),
-                _ => Err(place.error(format!("there is no stage {number}: the first one is 0"))),
+                _ => Err(place.error(format!("stage {number} does not exist; stage indexes start at 0"))),
             };
         }
         let origin = self.find(stage, from);
@@ -191,21 +197,21 @@ impl Plan {
         }
     }
 
-    /// The stage whose name is nearest to that of an image, which somebody may have meant.
+    /// Returns the stage name most similar to `image`, for "did you mean" suggestions.
     #[must_use]
     pub fn stage_like(&self, image: &str) -> Option<&str> {
         nearest(image, self.names.keys().map(String::as_str))
     }
 
     fn too_late(&self, stage: usize, other: usize) -> String {
-        let rule = "stages can use only those above them, so that none waits for itself";
+        let rule = "a stage can only use earlier stages";
         match other == stage {
-            true => format!("this is the stage itself: {rule}"),
-            false => format!("stage {other} comes later: {rule}"),
+            true => format!("stage refers to itself: {rule}"),
+            false => format!("stage {other} is defined later: {rule}"),
         }
     }
 
-    /// What a name means in a stage: the nearest stage above, else a context, else an image.
+    /// Resolves `name` to the nearest earlier stage, a named context or an image, in that order.
     fn find(&self, stage: usize, name: &str) -> Origin {
         let all = self.names.get(&name.to_ascii_lowercase()).map_or(&[][..], Vec::as_slice);
         if let Some(above) = all.iter().rev().find(|number| **number < stage) {
@@ -227,10 +233,10 @@ impl Plan {
             }
             let is_unset = |name: &String| self.globals.get(name).is_none_or(str::is_empty);
             let Some(unset) = text.variables().into_iter().find(is_unset) else {
-                return Err(text.place().error("this is empty"));
+                return Err(text.place().error("value must not be empty"));
             };
             let near = did_you_mean(&unset, self.globals.names());
-            let hint = "it needs a default above the first FROM, or --build-arg";
+            let hint = "declare it with ARG before the first FROM, and set a default or pass --build-arg";
             Err(text.place().error(format!("${} has no value{near}: {hint}", shortened(&unset))))
         };
         let is_replaced = stage.name.as_ref().is_some_and(|name| self.contexts.contains(name));
@@ -242,7 +248,8 @@ impl Plan {
         Ok(PlannedStage { base, platform, needs: BTreeSet::new(), is_replaced })
     }
 
-    /// The stages that one uses, by its base, its instructions and those that its base has put off.
+    /// Returns the stages that stage `number` depends on through its base, its instructions and its
+    /// base's ONBUILD triggers.
     fn needs(&self, file: &Dockerfile, number: usize) -> Result<BTreeSet<usize>, Diagnostic> {
         let mut needs = BTreeSet::new();
         let planned = &self.stages[number];
@@ -265,7 +272,8 @@ impl Plan {
     }
 }
 
-/// An image's name without what it has in any case: `docker.io/library/alpine:latest` is `alpine`.
+/// Strips the default registry, namespace and tag: `docker.io/library/alpine:latest` becomes
+/// `alpine`.
 fn familiar(name: &str) -> &str {
     let name = name.strip_suffix(":latest").unwrap_or(name);
     let name = name.strip_prefix("docker.io/").unwrap_or(name);
@@ -273,7 +281,7 @@ fn familiar(name: &str) -> &str {
 }
 
 impl Stage {
-    /// What it takes to read them, in characters.
+    /// Estimates the cost of parsing the stage's ONBUILD triggers, in characters.
     fn work_of_triggers(&self) -> usize {
         const AN_INSTRUCTION: usize = 256;
         let work = |instruction: &Instruction| match &instruction.kind {
@@ -283,7 +291,7 @@ impl Stage {
         self.instructions.iter().map(work).sum()
     }
 
-    /// What it puts off until another stage begins with it. Each was read before, with the same result.
+    /// Parses the stage's ONBUILD triggers. They were already validated when the file was parsed.
     fn triggers(&self) -> Vec<Instruction> {
         let put_off = self.instructions.iter().filter_map(|instruction| match &instruction.kind {
             Kind::OnBuild(trigger) => Instruction::alone("ONBUILD", trigger).ok(),
@@ -294,7 +302,7 @@ impl Stage {
 }
 
 impl Kind {
-    /// Every `--from` and `from=`.
+    /// Returns the `--from` and mount `from=` values of the instruction.
     fn sources(&self) -> Vec<&str> {
         match self {
             Self::Copy(copy) => copy.from.as_deref().into_iter().collect(),

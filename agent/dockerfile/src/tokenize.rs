@@ -1,29 +1,30 @@
-//! Words of an instruction's line, each with the byte that it begins at (BuildKit's `parser/line_parsers.go`
-//! and `split_command.go`). Variables are replaced later, so quotes and escapes stay unless said otherwise.
+//! Splits an instruction into words with their byte offsets (BuildKit's `parser/line_parsers.go`
+//! and `split_command.go`). Variables are expanded later, so quotes and escapes are preserved
+//! unless noted.
 
-/// What separates words; a line has no ends of lines within.
+/// Word separators. A logical line never contains a newline.
 const SPACES: [char; 5] = ['\t', '\u{b}', '\u{c}', '\r', ' '];
 
-/// Words between spaces, whatever quotes they have.
+/// Splits `text` on whitespace, ignoring quotes.
 pub(crate) fn plain(text: &str) -> Vec<(usize, &str)> {
     let mut end = 0;
     let words = text.split(SPACES).map(|word| {
         let start = end;
-        // All spaces are one byte.
+        // Every separator is one byte long.
         end += word.len() + 1;
         (start, word)
     });
     words.filter(|(_, word)| !word.is_empty()).collect()
 }
 
-/// The first word, and where the rest begins.
+/// Returns the first word and the offset of the remaining text.
 pub(crate) fn first(text: &str) -> (&str, usize) {
     let end = text.find(SPACES).unwrap_or(text.len());
     let rest = text[end..].trim_start_matches(SPACES);
     (&text[..end], text.len() - rest.len())
 }
 
-/// Words between spaces outside of quotes.
+/// Splits `text` on unquoted whitespace.
 pub(crate) fn quoted(text: &str, escape: char) -> Vec<(usize, String)> {
     let mut words = Vec::new();
     let mut characters = text.char_indices().peekable();
@@ -38,7 +39,7 @@ pub(crate) fn quoted(text: &str, escape: char) -> Vec<(usize, String)> {
             characters.next_if(|(_, next)| quote.is_some() || !next.is_whitespace())
         {
             if next == escape && quote != Some('\'') {
-                // An escape at the end is none.
+                // A trailing escape character is dropped.
                 if let Some((_, escaped)) = characters.next() {
                     word.extend([next, escaped]);
                 }
@@ -58,8 +59,8 @@ pub(crate) fn quoted(text: &str, escape: char) -> Vec<(usize, String)> {
     words
 }
 
-/// The words at the beginning that are options, without their quotes and escapes, and where the rest begins.
-/// `--` alone ends them.
+/// Returns the leading flags, with quotes and escapes removed, and the offset of the remaining
+/// text. A lone `--` ends the flags.
 pub(crate) fn options(text: &str, escape: char) -> (Vec<(usize, String)>, usize) {
     let mut options = Vec::new();
     let mut at = 0;

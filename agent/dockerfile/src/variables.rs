@@ -1,4 +1,4 @@
-//! Which variables an instruction names, and where.
+//! Finds the variable references in an instruction.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use crate::mount::MountOptions;
 use crate::{Files, Kind};
 
 impl Kind {
-    /// The names in each of its texts.
+    /// Returns the location of each expandable argument and the variables it references.
     pub(crate) fn variables(&self) -> Vec<(&Place, BTreeSet<String>)> {
         let (texts, files): (Vec<&Text>, Option<&Files>) = match self {
             Self::Add(add) => (add.checksum.iter().collect(), Some(&add.files)),

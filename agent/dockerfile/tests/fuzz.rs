@@ -1,6 +1,6 @@
-//! Dockerfiles that are made to break what reads them: see `shoal_fuzz`.
+//! Fuzz tests for the Dockerfile parser. See `shoal_fuzz`.
 
-#![allow(clippy::unwrap_used, clippy::print_stderr)] // it is all test
+#![allow(clippy::unwrap_used, clippy::print_stderr)] // test code
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -8,7 +8,7 @@ use std::path::Path;
 use shoal_dockerfile::{Dockerfile, Ignore, Kind, PlanOptions, RunConfig, StageState};
 use shoal_fuzz::{Random, Target, alone, fuzz, limited};
 
-/// What any file of a megabyte may take.
+/// Memory limit in bytes for processing a 1 MB file.
 const MEMORY: usize = 200 << 20;
 
 const WORDS: &[&[u8]] = &[
@@ -54,7 +54,7 @@ fn target(test: shoal_fuzz::Test) -> Target {
     Target { test, corpus, memory: MEMORY, words: WORDS, block: 1, make, mend: |_| () }
 }
 
-/// All that is done with a file before anything is built.
+/// Runs every step that precedes a build: parsing, planning, linting and applying instructions.
 fn follow(text: &str) -> String {
     let file = match Dockerfile::parse("Dockerfile", text) {
         Ok(file) => file,
@@ -106,7 +106,7 @@ fn large_files_are_read_or_refused_in_little_memory() {
     let lines = |line: &dyn Fn(usize) -> String, count: usize| -> String {
         format!("FROM a\n{}", (0..count).map(line).collect::<String>())
     };
-    // A stage that begins with the one above; the first has a large value.
+    // Each stage is based on the previous stage. The first defines a large variable.
     let stage = |n: usize| match n {
         0 => format!("FROM a AS b0\nENV A={value}\n"),
         _ => format!("FROM b{} AS b{n}\n", n - 1),

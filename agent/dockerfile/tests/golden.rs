@@ -1,8 +1,8 @@
-//! Dockerfiles in `golden/`, each beside what becomes of it: `NAME.txt` has the steps, the images' settings and the
-//! warnings, `NAME.err` the errors as a person sees them. With `SHOAL_BLESS=1` the expected files are written
-//! instead of compared.
+//! Golden tests for the Dockerfiles in `golden/`. `NAME.txt` holds the expected steps, image
+//! configuration and warnings. `NAME.err` holds the expected error output. Set `SHOAL_BLESS=1` to
+//! regenerate these files.
 
-// It is all test, and its data is in files, which the crate itself does not touch.
+// Test code: it reads fixture files, although the crate itself does no I/O.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ use shoal_dockerfile::{
 };
 
 #[test]
-fn each_file_gives_what_stands_beside_it() {
+fn dockerfiles_match_golden_files() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let bless = env::var_os("SHOAL_BLESS").is_some_and(|value| value == "1");
     let entries = fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path());
@@ -40,21 +40,21 @@ fn each_file_gives_what_stands_beside_it() {
         if bless {
             fs::write(&beside, &text).unwrap();
         } else if fs::read_to_string(&beside).ok().as_ref() != Some(&text) {
-            failures.push(format!("{} is not\n{text}", beside.display()));
+            failures.push(format!("{} differs from the actual output:\n{text}", beside.display()));
         }
         expected.remove(&beside);
     }
-    failures.extend(expected.iter().map(|path| format!("{} is of no file", path.display())));
+    failures.extend(expected.iter().map(|path| format!("{} has no matching Dockerfile", path.display())));
     assert!(
         failures.is_empty(),
-        "{} of {} differ; SHOAL_BLESS=1 writes what there is now\n\n{}",
+        "{} of {} differ; set SHOAL_BLESS=1 to update the golden files\n\n{}",
         failures.len(),
         files.len(),
         failures.join("\n\n")
     );
 }
 
-/// All that somebody who builds the last stage is told.
+/// Renders the steps, image configuration and warnings for a build of the last stage.
 fn outcome(text: &str) -> Result<String, Errors> {
     let file = Dockerfile::parse("Dockerfile", text)?;
     let options = PlanOptions {

@@ -1,6 +1,7 @@
-//! What holds for every Dockerfile: it is read or refused, and what is said about it has a place in it.
+//! Property tests: any input is parsed or rejected, and every diagnostic points to a location
+//! within the input.
 
-#![allow(clippy::unwrap_used)] // it is all test
+#![allow(clippy::unwrap_used)] // test code
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ use shoal_dockerfile::{
     Diagnostic, Dockerfile, Ignore, Matches, Place, PlanOptions, RunConfig, StageState,
 };
 
-/// What Dockerfiles are made of.
+/// Fragments from which random Dockerfiles are assembled.
 const FRAGMENTS: &[&str] = &[
     "FROM a",
     "FROM a AS b\n",
@@ -114,20 +115,20 @@ fn assert_read_or_refused(text: &str) {
 
 proptest! {
     #[test]
-    fn any_text_is_read_or_refused(text in "\\PC*") {
+    fn arbitrary_text_is_parsed_or_rejected(text in "\\PC*") {
         assert_read_or_refused(&text);
     }
 
     #[test]
-    fn any_pieces_are_read_or_refused(pieces in vec(select(FRAGMENTS), 0..40)) {
+    fn arbitrary_fragments_are_parsed_or_rejected(pieces in vec(select(FRAGMENTS), 0..40)) {
         assert_read_or_refused(&pieces.concat());
         assert_read_or_refused(&format!("FROM a\n{}", pieces.concat()));
     }
 
-    /// Going down folder by folder says the same as asking for a path, and a folder that is passed over has
-    /// nothing that is wanted.
+    /// Matching one directory at a time agrees with matching the full path, and a skipped directory
+    /// contains only ignored paths.
     #[test]
-    fn a_folder_that_is_passed_over_has_nothing_that_is_wanted(
+    fn skipped_directory_contains_only_ignored_paths(
         patterns in vec("!?(\\*\\*/)?[ab*?]{1,2}(/[ab*]{1,2}){0,2}(/\\*\\*)?", 0..5),
         path in "[ab]{1,2}(/[ab]{1,2}){0,3}",
     ) {

@@ -1,12 +1,12 @@
-//! Reads tar archives: one entry after another, then the entry's data.
+//! A streaming tar reader.
 //!
-//! Knows old, ustar, GNU (long names, sparse files, binary numbers) and pax archives. Names are
-//! handed out as they stand; who unpacks decides where they may lead. Memory is bounded:
-//! an entry makes it hold [`MAX_SPECIAL`] bytes and a map of [`sparse::MAX_MAP`], and the next one
-//! begins with nothing.
+//! Supports V7, ustar, GNU (long names, sparse files, base-256 numbers) and pax archives. Paths are
+//! returned unsanitized, so the caller must prevent path traversal. Memory per entry is bounded by
+//! [`MAX_SPECIAL`] bytes of headers and [`sparse::MAX_MAP`] bytes of sparse map, and nothing
+//! carries over to the next entry.
 //!
-//! All that Shoal unpacks is read by this. The reader of the crate `tar` cuts extended headers at each newline, and takes
-//! a line within an attribute's value for the entry's name.
+//! Shoal uses this reader for every archive it extracts. The `tar` crate splits pax headers at
+//! newlines, so a line inside an xattr value can override the entry's path.
 
 mod header;
 mod pax;
@@ -28,35 +28,36 @@ use pax::Extended;
 pub use sparse::Segment;
 
 const BLOCK: usize = 512;
-/// Extended headers and long names of one entry, all together. Go's reader, which Docker has,
-/// allows as much for each; no file's attributes come near.
+/// Maximum combined size in bytes of one entry's extended headers and long names. Go's reader, used
+/// by Docker, applies this limit to each header. Real files stay far below it.
 const MAX_SPECIAL: u64 = 1 << 20;
 
-/// What is wrong with an archive.
+/// An error encountered while reading a tar archive.
 #[derive(Debug, Clone, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum TarError {
     #[error("the tar archive ends in the middle of an entry")]
     Truncated,
-    #[error("a tar header has a wrong checksum: it is not a tar archive or is damaged")]
+    #[error("invalid tar header checksum: the input is not a tar archive or is corrupt")]
     Checksum,
-    #[error("the tar header of {path:?} has a wrong number in its field {field}")]
+    #[error("invalid number in field {field} of the tar header of {path:?}")]
     Number { path: String, field: &'static str },
-    #[error("a tar archive has a malformed extended header")]
+    #[error("malformed extended header in tar archive")]
     Pax,
     #[error(
-        "a tar archive has {0} bytes of extended headers for one entry, more than any file needs"
+        "tar entry has {0} bytes of extended headers, which exceeds the 1 MiB limit"
     )]
     SpecialTooLong(u64),
-    #[error("a tar archive has a malformed map of a sparse file")]
+    #[error("malformed sparse file map in tar archive")]
     Sparse,
-    #[error("the tar entry {path:?} is of type {kind:?}, which can't be unpacked")]
+    #[error("tar entry {path:?} has unsupported type {kind:?}")]
     Kind { path: String, kind: char },
-    #[error("the tar archive can't be read: {0}")]
+    #[error("cannot read tar archive: {0}")]
     Read(#[source] Arc<io::Error>),
 }
 
-/// Whether bytes begin with a header. Its first bytes are a file's name, which may be any format's magic number.
+/// Returns whether `start` begins with a valid tar header. Check this before magic numbers: a
+/// header starts with a file name, which can mimic any of them.
 #[must_use]
 pub fn is_plain(start: &[u8]) -> bool {
     start.get(..BLOCK).map(tar::Header::from_byte_slice).is_some_and(header::has_checksum)
@@ -73,7 +74,7 @@ impl From<TarError> for io::Error {
     }
 }
 
-/// What an entry makes.
+/// The file type of a tar entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Kind {
@@ -86,47 +87,47 @@ pub enum Kind {
     Fifo,
 }
 
-/// One entry, its data not included.
+/// The metadata of a tar entry.
 #[derive(Debug, Clone)]
 pub struct Entry {
-    /// What it makes.
+    /// The file type.
     pub kind: Kind,
-    /// Its name, which may lead anywhere.
+    /// The unsanitized path, which may be absolute or contain `..`.
     pub path: Vec<u8>,
-    /// Where a link leads.
+    /// The target of a symlink or hard link.
     pub link: Vec<u8>,
-    /// Its rights, without its kind.
+    /// The permission bits, without the file type.
     pub mode: u32,
-    /// Its owner.
+    /// The owner's user ID.
     pub uid: u32,
-    /// Its group.
+    /// The owner's group ID.
     pub gid: u32,
-    /// Seconds and nanoseconds since 1970.
+    /// The modification time as seconds and nanoseconds since the Unix epoch.
     pub mtime: (i64, u32),
-    /// Length of the file, holes included.
+    /// The file size in bytes, including holes.
     pub size: u64,
     /// Major and minor number of a device.
     pub device: (u32, u32),
-    /// Extended attributes by name, whichever they are.
+    /// Extended attributes by name, unfiltered.
     pub xattrs: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// The stored parts of a sparse file.
+    /// The data segments, if the file is sparse.
     pub sparse: Option<Vec<Segment>>,
 }
 
 impl Entry {
-    /// Its name as a path.
+    /// Returns the unsanitized path of the entry.
     #[must_use]
     pub fn name(&self) -> &Path {
         Path::new(OsStr::from_bytes(&self.path))
     }
 
-    /// Where a link leads, as a path.
+    /// Returns the target of a symlink or hard link.
     #[must_use]
     pub fn target(&self) -> &Path {
         Path::new(OsStr::from_bytes(&self.link))
     }
 
-    /// The times that what is made of it gets.
+    /// Returns the timestamps for the extracted file. Both are set to the entry's mtime.
     #[must_use]
     pub fn times(&self) -> Timestamps {
         let time = Timespec { tv_sec: self.mtime.0, tv_nsec: self.mtime.1.into() };
@@ -134,26 +135,27 @@ impl Entry {
     }
 }
 
-/// A tar archive that is read once, from its start to its end.
+/// A single-pass reader of a tar archive.
 pub struct Archive<R> {
     source: R,
     /// Bytes of the current entry's data that have not been read.
     remaining: u64,
-    /// Bytes after them to the next block.
+    /// Padding bytes between the entry's data and the next block.
     padding: u64,
 }
 
 impl<R: BufRead> Archive<R> {
-    /// One that begins where the source stands.
+    /// Creates a reader that starts at the current position of `source`.
     pub fn new(source: R) -> Self {
         Self { source, remaining: 0, padding: 0 }
     }
 
-    /// The next entry; what is left of the current one's data is passed over.
+    /// Returns the next entry, skipping any unread data of the current entry.
     ///
     /// # Errors
-    /// The archive can't be read, or is none.
-    #[allow(clippy::should_implement_trait)] // an entry's data is read from the archive, between two calls
+    ///
+    /// Returns an error if reading fails or the archive is malformed.
+    #[allow(clippy::should_implement_trait)] // not an Iterator: entry data is read from the archive between calls
     pub fn next(&mut self) -> Result<Option<Entry>, TarError> {
         self.pass(self.remaining + self.padding)?;
         (self.remaining, self.padding) = (0, 0);
@@ -174,14 +176,14 @@ impl<R: BufRead> Archive<R> {
             }
             match fields.linkflag[0] {
                 b'x' => extended.read(&self.special(stored)?)?,
-                // What holds for all entries holds for none: Docker passes over it as well.
+                // Validate but ignore global pax headers. Docker ignores them too.
                 b'g' => {
                     Extended::default().read(&self.special(stored)?)?;
                     continue;
                 }
                 b'L' => extended.path = Some(until_zero(self.special(stored)?)),
                 b'K' => extended.link = Some(until_zero(self.special(stored)?)),
-                // The archive's own name.
+                // Skip the volume label.
                 b'V' => {
                     self.pass(stored.next_multiple_of(BLOCK as u64))?;
                     continue;
@@ -192,10 +194,11 @@ impl<R: BufRead> Archive<R> {
         }
     }
 
-    /// Hands the current entry's stored data to `sink`, piece by piece.
+    /// Passes the current entry's stored data to `sink` in chunks.
     ///
     /// # Errors
-    /// Those of `sink`; the archive ends before, or can't be read.
+    ///
+    /// Fails if `sink` fails, or if the archive is truncated or unreadable.
     pub fn data<E: From<TarError>>(
         &mut self,
         sink: impl FnMut(&[u8]) -> Result<(), E>,
@@ -203,7 +206,7 @@ impl<R: BufRead> Archive<R> {
         self.data_until(0, sink)
     }
 
-    /// The same, but for the last `rest` bytes.
+    /// Passes the current entry's data to `sink` until `rest` bytes remain.
     fn data_until<E: From<TarError>>(
         &mut self,
         rest: u64,
@@ -220,19 +223,22 @@ impl<R: BufRead> Archive<R> {
         Ok(())
     }
 
-    /// Writes all that is in the file of the current entry, its holes as zeros.
+    /// Writes the current entry's contents to `output`, expanding holes to zeros.
     ///
     /// # Errors
-    /// As of [`Self::data`].
+    ///
+    /// Fails if writing fails, or if the archive is truncated or unreadable.
     pub fn copy(&mut self, entry: &Entry, output: impl Write) -> io::Result<()> {
         let zeros = |output: &mut _, length| io::copy(&mut io::repeat(0).take(length), output);
         self.copy_with(entry, output, zeros)
     }
 
-    /// The same to a new file, where holes stay holes: one header can tell of terabytes.
+    /// Writes the current entry's contents to a new file, preserving holes. A single header can
+    /// declare terabytes of them.
     ///
     /// # Errors
-    /// As of [`Self::data`].
+    ///
+    /// Fails if writing fails, or if the archive is truncated or unreadable.
     pub fn fill(&mut self, entry: &Entry, file: &File) -> io::Result<()> {
         if entry.sparse.is_some() {
             file.set_len(entry.size)?;
@@ -262,15 +268,16 @@ impl<R: BufRead> Archive<R> {
         Ok(())
     }
 
-    /// Gives the stream back.
+    /// Returns the underlying reader.
     pub fn into_source(self) -> R {
         self.source
     }
 
-    /// Reads what follows the archive's end, so that all of the stream is seen.
+    /// Reads and discards the rest of the stream, including any data after the end of the archive.
     ///
     /// # Errors
-    /// It can't be read.
+    ///
+    /// Returns an error if reading fails.
     pub fn drain(&mut self) -> Result<(), TarError> {
         loop {
             let piece = self.source.fill_buf().map_err(read_error)?.len();
@@ -293,7 +300,7 @@ impl<R: BufRead> Archive<R> {
             .link
             .unwrap_or_else(|| header.link_name_bytes().unwrap_or_default().into_owned());
         let kind = match fields.linkflag[0] {
-            // Archives older than POSIX mark directories by a slash.
+            // Pre-POSIX archives mark directories with a trailing slash.
             b'0' | b'\0' if path.ends_with(b"/") => Kind::Directory,
             b'0' | b'\0' | b'7' | b'S' => Kind::File,
             b'1' => Kind::HardLink,
@@ -312,7 +319,7 @@ impl<R: BufRead> Archive<R> {
         };
         let device = match kind {
             Kind::CharDevice | Kind::BlockDevice => {
-                // Where ustar and GNU have them.
+                // The devmajor and devminor fields have the same offset in ustar and GNU headers.
                 let (major, minor) = header.as_bytes()[329..345].split_at(8);
                 (small("device", None, major)?, small("device", None, minor)?)
             }
@@ -331,7 +338,7 @@ impl<R: BufRead> Archive<R> {
             sparse: None,
             path,
         };
-        // Sizes of entries that have no data mean nothing, as in Go's reader.
+        // Like Go's reader, ignore the size of entry types that carry no data.
         if kind == Kind::File {
             self.remaining = extended.size.unwrap_or(stored);
             self.padding = (BLOCK as u64 - self.remaining % BLOCK as u64) % BLOCK as u64;
@@ -410,7 +417,7 @@ impl<R: BufRead> Archive<R> {
         }
     }
 
-    /// The next header; nothing at the end, which is a block of zeros or the end of the stream.
+    /// Reads the next header. Returns `None` on a zero block or at the end of the stream.
     fn header(&mut self) -> Result<Option<tar::Header>, TarError> {
         if self.source.fill_buf().map_err(read_error)?.is_empty() {
             return Ok(None);
@@ -424,7 +431,7 @@ impl<R: BufRead> Archive<R> {
         if header::has_checksum(&header) { Ok(Some(header)) } else { Err(TarError::Checksum) }
     }
 
-    /// The data of an extended header or a long name, whose length has been checked.
+    /// Reads the body of an extended header or long name. The caller must have checked `size`.
     fn special(&mut self, size: u64) -> Result<Vec<u8>, TarError> {
         let mut bytes = vec![0; size as usize];
         self.exact(&mut bytes)?;
@@ -470,7 +477,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sparse_file_is_copied_with_its_holes() {
+    fn copy_expands_holes_to_zeros() {
         let mut builder = tar::Builder::new(Vec::new());
         let records = [("GNU.sparse.size", &b"9"[..]), ("GNU.sparse.map", b"1,2,5,1")];
         builder.append_pax_extensions(records).unwrap();

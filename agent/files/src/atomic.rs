@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 /// Extension of the temporary files that a crash can leave behind.
 pub const PARTIAL_EXTENSION: &str = "partial";
 
-/// What the system said of a file or folder.
+/// An I/O error with the path that caused it.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {source}", path.display())]
 pub struct FileError {
@@ -36,24 +36,25 @@ pub fn read(path: &Path) -> Result<Option<String>, FileError> {
     }
 }
 
-/// Writes the file, all of it or nothing, also when the power fails; the folder is made when it is
-/// missing.
+/// Writes a file atomically and durably, creating its directory if necessary.
 ///
 /// # Errors
 ///
-/// When the folder can't be made or the file can't be written; an older file is kept then.
+/// Returns an error if the directory cannot be created or the file cannot be written. An existing
+/// file is then kept.
 pub fn write(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), FileError> {
     make_dir(parent(path))
         .and_then(|()| replace(path, |file| file.write_all(contents.as_ref())))
         .map_err(error(path))
 }
 
-/// Has `fill` write the file, and puts it in the place of an older one when it is on the disk. Without the
-/// folder's own sync the new name could be lost, and the old file with it.
+/// Atomically replaces `path` with the output of `fill`. Both the file and its directory are
+/// fsynced, so that the rename survives a crash.
 ///
 /// # Errors
 ///
-/// When it can't be written or its folder is missing; an older file is kept then.
+/// Returns an error if the file cannot be written or its directory is missing. An existing file is
+/// then kept.
 pub fn replace(path: &Path, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
     write_and_rename(path, |partial| {
         ignore_missing(fs::remove_file(partial))?;
@@ -135,7 +136,7 @@ fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     }
 }
 
-/// A name without a folder is one of the current folder.
+/// Returns the parent directory, which is `.` for a bare file name.
 fn parent(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if parent != Path::new("") => parent,

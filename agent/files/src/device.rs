@@ -1,37 +1,40 @@
-//! Devices that others' files bring: those of an image, an archive, a folder that is copied.
+//! Neutralizes device nodes from untrusted images, archives and copied directories.
 //!
-//! A container's device rules hold for its own processes. Whoever else comes to its files opens what he finds there: a
-//! login of the host's, by `/proc/PID/root` or by a folder that he is sent through a socket. So only what harms nobody
-//! is made as what it is. Any other device gets a number that opens nothing and says what it was; archives have it as
-//! that again.
+//! A container's device cgroup restricts only its own processes. A local user could still open its
+//! device nodes through `/proc/PID/root` or a directory descriptor passed over a socket. Therefore
+//! only harmless devices are created with their real numbers. Any other device gets a number that
+//! has no driver and encodes the original, which is restored when archiving.
 
 use rustix::fs::{Dev, FileType, major, makedev, minor};
 
-/// Character devices that every container may make and open: null, zero, full, random, urandom, tty, ptmx; and net/tun,
-/// which makes devices in the container's own network, and those for `NET_ADMIN` alone. Not the console, as in Docker:
-/// it is the host's, with what is typed there.
+/// Character devices that every container may create and open: null, zero, full, random, urandom,
+/// tty, ptmx and net/tun. net/tun needs `NET_ADMIN` and affects only the container's network
+/// namespace. Unlike in Docker, the console is excluded because it exposes the host's console
+/// input.
 pub const HARMLESS: [(u32, u32); 8] =
     [(1, 3), (1, 5), (1, 7), (1, 8), (1, 9), (5, 0), (5, 2), (10, 200)];
 
-/// Major number of the terminals of pts(4), which open nowhere but in their own file system.
+/// Major number of pts(4) terminals, which can be opened only on devpts.
 pub const TERMINALS: u32 = 136;
 
 /// Major number that no driver has (the kernel's devices.txt, "Unnamed devices").
 pub const NOBODYS: u32 = 0;
 
-/// Drivers have major numbers below 512 (`CHRDEV_MAJOR_MAX`, `BLKDEV_MAJOR_MAX`), and XFS keeps 18 bits of a minor one.
+/// Bits used to encode each of the major and minor numbers. Driver majors are below 512
+/// (`CHRDEV_MAJOR_MAX`, `BLKDEV_MAJOR_MAX`), and XFS stores 18 bits of a minor number.
 const BITS: u32 = 9;
-/// The first that is too high for one of the two.
+/// Exclusive upper bound of the major and minor numbers that can be encoded.
 const END: u32 = 1 << BITS;
 
-/// Whether it is one that every container may open.
+/// Returns whether every container may open this device.
 #[must_use]
 pub fn is_harmless(kind: FileType, number: Dev) -> bool {
     let (major, minor) = (major(number), minor(number));
     kind == FileType::CharacterDevice && (major == TERMINALS || HARMLESS.contains(&(major, minor)))
 }
 
-/// The number that a device of others' is made with. Overlayfs's whiteouts stay what they are.
+/// Returns the number with which to create an untrusted device node. Harmless devices and overlayfs
+/// whiteouts are unchanged.
 #[must_use]
 pub fn inert(kind: FileType, number: Dev) -> Dev {
     let (major, minor) = (major(number), minor(number));
@@ -40,12 +43,13 @@ pub fn inert(kind: FileType, number: Dev) -> Dev {
     } else if major < END && minor < END {
         makedev(NOBODYS, major << BITS | minor)
     } else {
-        // Images have none like it; what it was is lost.
+        // Too large to encode, so the original number is lost. Real images have no such devices.
         makedev(NOBODYS, 1)
     }
 }
 
-/// The number that it had before that. One that only looks like it stays: no two files are the same in an archive.
+/// Reverses [`inert`]. A number that `inert` would not have produced is unchanged, so distinct
+/// devices stay distinct in an archive.
 #[must_use]
 pub fn original(kind: FileType, number: Dev) -> Dev {
     let before = makedev(minor(number) >> BITS, minor(number) % END);
@@ -57,21 +61,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_harms_nobody_stays_what_it_is() {
+    fn only_harmless_devices_keep_their_number() {
         let (block, character) = (FileType::BlockDevice, FileType::CharacterDevice);
         for (kind, number) in [
             (character, (0, 0)),
             (character, (1, 3)),
             (character, (5, 2)),
             (character, (136, 7)),
-            // What /dev/urandom would be, if it were not harmless.
+            // The encoding that /dev/urandom would get if it were not harmless.
             (character, (0, 521)),
             (FileType::Fifo, (0, 0)),
         ] {
             let number = makedev(number.0, number.1);
             assert_eq!((inert(kind, number), original(kind, number)), (number, number));
         }
-        // A disk with the numbers of /dev/null, the memory, the console, the first and the last that there can be.
+        // A block device numbered like /dev/null, /dev/mem, the console, the first disk and the
+        // largest encodable number.
         for (kind, number) in [
             (block, (1, 3)),
             (character, (1, 1)),

@@ -1,7 +1,7 @@
-//! Room on the disk that an image does not take.
+//! Reserves disk space that images may not use.
 //!
-//! A kilobyte of a layer can unpack to a gigabyte, and the disk is shared with containers, their
-//! logs and the cluster's own: an image that is too large fails before they do.
+//! A 1 KB layer can unpack to 1 GB, and the disk also holds containers, their logs and the Raft
+//! log. An oversized image must fail before those run out of space.
 
 use std::cell::RefCell;
 use std::io;
@@ -12,24 +12,25 @@ use std::sync::Arc;
 use rustix::fs::StatVfs;
 use rustix::io::Errno;
 
-/// What stays free: this part of the disk's bytes and of its inodes ...
+/// The reserve is the disk's total bytes and inodes divided by this number.
 const PART: u64 = 20;
-/// ... but no more bytes than the logs of a few containers and of a manager need for a while ...
+/// Maximum reserve in bytes, enough to keep a manager and a few containers logging for a while.
 const BYTES: u64 = 512 << 20;
-/// ... and no more inodes than containers need to start.
+/// Maximum reserve in inodes, enough for containers to start.
 const INODES: u64 = 16 << 10;
-/// Written between two looks at the disk.
+/// Bytes written between free space checks.
 const BETWEEN: u64 = 1 << 20;
 
-/// Makes room on a full disk; says whether any came free. Blocks the thread.
+/// A blocking callback that reclaims disk space. Returns whether anything was freed.
 pub type Relief = Arc<dyn Fn() -> bool + Send + Sync>;
 
 thread_local! {
-    /// What helps the work of this thread.
+    /// The callback that reclaims disk space for work on this thread.
     static RELIEF: RefCell<Option<Relief>> = const { RefCell::new(None) };
 }
 
-/// Does work that writes to a disk: when that is full, `relief` is asked before the work fails.
+/// Runs `work` with `relief` installed on this thread. If the disk fills up, [`Room`] calls
+/// `relief` before failing.
 pub fn with_relief<T>(relief: Relief, work: impl FnOnce() -> T) -> T {
     let before = RELIEF.replace(Some(relief));
     let done = work();
@@ -37,9 +38,9 @@ pub fn with_relief<T>(relief: Relief, work: impl FnOnce() -> T) -> T {
     done
 }
 
-/// Watches a disk while something is written to it.
+/// Checks free disk space periodically during a write.
 pub struct Room {
-    /// Since the last look.
+    /// Bytes written since the last check.
     written: u64,
     relief: Option<Relief>,
 }
@@ -51,25 +52,27 @@ impl Default for Room {
 }
 
 impl Room {
-    /// What a new name takes: on most file systems a directory has a block of its own.
+    /// Bytes to charge per new directory entry. On most filesystems a directory occupies a full
+    /// block.
     pub const OF_A_NAME: u64 = 4096;
 
-    /// The first look comes with the first byte.
+    /// Creates a guard that checks free space on the first write.
     #[must_use]
     pub fn new() -> Self {
         Self { written: BETWEEN, relief: RELIEF.with_borrow(Clone::clone) }
     }
 
-    /// The first look comes after a megabyte: who needs less gets it from what stays free.
+    /// Creates a guard that first checks after 1 MiB, so that small writes may use the reserve.
     #[must_use]
     pub fn lenient() -> Self {
         Self { written: 0, ..Self::new() }
     }
 
-    /// Says that so many bytes are written next, to the disk that `place` is on.
+    /// Accounts for `bytes` about to be written to the filesystem that contains `place`.
     ///
     /// # Errors
-    /// That of a full disk when it has no room left for images.
+    ///
+    /// Returns ENOSPC if free space is below the reserve and none can be reclaimed.
     pub fn take(&mut self, place: impl AsFd, bytes: u64) -> io::Result<()> {
         self.written += bytes;
         if self.written < BETWEEN {
@@ -81,35 +84,38 @@ impl Room {
             if !is_helped {
                 return Err(Errno::NOSPC.into());
             }
-            // Somebody else may have made room meanwhile.
+            // Check again even if this frees nothing, because another thread may have freed space.
             is_helped = self.relief.as_ref().is_some_and(|relief| relief());
         }
         Ok(())
     }
 }
 
-/// The bytes that are missing until a folder's disk has twice as much as stays free: below that, images begin to go.
+/// Returns how many bytes must be freed for the filesystem of `folder` to have twice the reserve
+/// available. Below that threshold, images are evicted.
 ///
 /// # Errors
-/// The disk can't be asked.
+///
+/// Returns any error from statvfs(3).
 pub fn missing(folder: &Path) -> io::Result<u64> {
     let disk = rustix::fs::statvfs(folder)?;
     let wanted = 2 * reserve(&disk);
     let bytes = wanted.saturating_sub(disk.f_bavail.saturating_mul(disk.f_frsize));
-    // Where inodes are short nobody can tell how many bytes go with them: one image at a time.
+    // An inode shortage cannot be expressed in bytes. Report one byte so that images are evicted
+    // one at a time.
     Ok(bytes.max(u64::from(!has_room(&disk))))
 }
 
-/// Bytes that stay free.
+/// Returns the number of bytes to keep free.
 fn reserve(disk: &StatVfs) -> u64 {
     (disk.f_blocks.saturating_mul(disk.f_frsize) / PART).min(BYTES)
 }
 
-/// Whether a disk has more than what is to stay free.
+/// Returns whether the filesystem has at least the reserved bytes and inodes available.
 #[must_use]
 pub fn has_room(disk: &StatVfs) -> bool {
     let reserve = reserve(disk);
-    // File systems that make inodes as they need them tell of none.
+    // Filesystems that allocate inodes dynamically report zero inodes.
     disk.f_bavail.saturating_mul(disk.f_frsize) >= reserve
         && (disk.f_files == 0 || disk.f_favail >= (disk.f_files / PART).min(INODES))
 }
@@ -119,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_of_a_disk_is_for_others() {
+    fn keeps_byte_and_inode_reserve() {
         let disk = |blocks, bavail, files, favail| StatVfs {
             f_bsize: 4096,
             f_frsize: 4096,

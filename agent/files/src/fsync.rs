@@ -1,4 +1,4 @@
-//! What is to outlast a power cut.
+//! Helpers that make changes survive a power failure.
 
 use std::fs::File;
 use std::io;
@@ -7,11 +7,12 @@ use std::path::Path;
 
 use rustix::io::Errno;
 
-/// Waits until the disk has a file's contents, or a folder's names and links (fsync(2)). Fine where its file system has no
-/// such call, as some of the network's for folders.
+/// Flushes a file or directory to disk with fsync(2). Succeeds if the filesystem does not support
+/// it, as with directories on some network filesystems.
 ///
 /// # Errors
-/// The disk can't be written.
+///
+/// Returns an error if the data cannot be written.
 pub fn sync(open: impl AsFd) -> io::Result<()> {
     match rustix::fs::fsync(open) {
         Err(Errno::INVAL | Errno::OPNOTSUPP) => Ok(()),
@@ -19,11 +20,12 @@ pub fn sync(open: impl AsFd) -> io::Result<()> {
     }
 }
 
-/// The same for a path that nobody but the agent changes, and for its name in the folder above. Fine when it has gone: it
-/// stays gone then.
+/// Flushes `path` and its parent directory to disk. If `path` was removed, this makes the removal
+/// durable. Only use it on paths that the agent alone can modify.
 ///
 /// # Errors
-/// The disk can't be written.
+///
+/// Returns an error if either cannot be opened or flushed.
 pub fn sync_entry(path: &Path) -> io::Result<()> {
     path.ancestors().take(2).try_for_each(|path| match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

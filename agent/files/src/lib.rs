@@ -1,8 +1,9 @@
-//! Files that others have made, and may be changing: found without being led elsewhere ([`Folder`]), gone
-//! through in bounded memory ([`Walk`]), packed as a tar archive ([`Packer`]), and read from one
-//! ([`archive`]).
+//! Safe handling of untrusted files that may change concurrently: race-free path resolution
+//! ([`Folder`]), directory traversal in bounded memory ([`Walk`]), and writing ([`Packer`]) and
+//! reading ([`archive`]) tar archives.
 //!
-//! The runtime copies and exports containers' files with it, and images' layers are made by it.
+//! The runtime uses this crate to copy and export container files, and the image store uses it to
+//! create layers.
 
 pub mod archive;
 pub mod atomic;

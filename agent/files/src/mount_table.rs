@@ -1,4 +1,4 @@
-//! What is mounted where (proc_pid_mountinfo(5)).
+//! Parses the mount table (proc_pid_mountinfo(5)).
 
 use std::ffi::OsString;
 use std::fs;
@@ -6,41 +6,47 @@ use std::io::{self, Read};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-/// One mount.
+/// One line of mountinfo.
 #[derive(Debug)]
 pub struct MountEntry {
-    /// As statx(2) tells it.
+    /// The mount ID, as reported by statx(2).
     pub id: u64,
     device: Vec<u8>,
-    /// Of its file system, the folder that it shows.
+    /// The directory within the filesystem that forms the root of this mount.
     pub root: PathBuf,
-    /// Where it is mounted.
+    /// The mount point.
     pub place: PathBuf,
-    /// Such as `shared:1` and `master:2`.
+    /// Propagation tags, such as `shared:1` and `master:2`.
     pub propagation: Vec<String>,
-    /// Of its file system, such as `ext4`.
+    /// The filesystem type, such as `ext4`.
     pub kind: String,
-    /// Of its file system, with commas between.
+    /// The comma-separated superblock options.
     pub options: String,
 }
 
 impl MountEntry {
-    /// That of an id in this process's namespace.
+    /// Returns the entry for mount ID `id` in the current mount namespace, if any.
     ///
     /// # Errors
-    /// There is no /proc.
+    ///
+    /// Returns an error if mountinfo cannot be read.
     pub fn of_id(id: u64) -> io::Result<Option<Self>> {
         let field = format!("{id} ");
         Self::first(|line| line.starts_with(field.as_bytes()))
     }
 
-    /// The first of a kind of file system; errors as [`Self::of_id`].
+    /// Returns the first mount with the given filesystem type, if any.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if mountinfo cannot be read.
     pub fn of_kind(kind: &str) -> io::Result<Option<Self>> {
         let fields = format!(" - {kind} ");
         Self::first(|line| line.windows(fields.len()).any(|part| part == fields.as_bytes()))
     }
 
-    /// Nothing of the other lines stays in memory, which a container's `--init` keeps.
+    /// Returns the first matching entry. Buffers are zeroed afterwards because a container's
+    /// `--init` process inherits this memory.
     fn first(is_wanted: impl Fn(&[u8]) -> bool) -> io::Result<Option<Self>> {
         let mut file = fs::File::open(MountTable::FILE)?;
         let (mut text, mut length) = (vec![0; 4096], 0);
@@ -78,37 +84,40 @@ impl MountEntry {
     }
 }
 
-/// The mounts of this process's namespace, as they were when they were read.
+/// A snapshot of the mounts in the current mount namespace.
 #[derive(Debug, Default)]
 pub struct MountTable(Vec<MountEntry>);
 
 impl MountTable {
-    /// Where the kernel tells them.
+    /// The path of the current thread's mountinfo file.
     pub const FILE: &str = "/proc/thread-self/mountinfo";
 
-    /// Those of now.
+    /// Reads the current mount table.
     ///
     /// # Errors
-    /// There is no /proc.
+    ///
+    /// Returns an error if mountinfo cannot be read.
     pub fn read() -> io::Result<Self> {
         Ok(Self::parse(&fs::read(Self::FILE)?))
     }
 
-    /// Those of that file's text.
+    /// Parses the contents of a mountinfo file.
     #[must_use]
     pub fn parse(text: &[u8]) -> Self {
         Self(text.split(|byte| *byte == b'\n').filter_map(MountEntry::parse).collect())
     }
 
-    /// In the kernel's order.
+    /// Returns the entries in the order listed by the kernel.
     #[must_use]
     pub fn entries(&self) -> &[MountEntry] {
         &self.0
     }
 
-    /// Where else a folder is seen, or a part of it, or of what is mounted in it. Its path is without links.
-    /// A host can show it at several places, by a bind mount or a disk that is mounted twice: who can write to one of
-    /// them writes to all.
+    /// Returns the other paths at which `folder`, a subdirectory or a submount is visible. `folder`
+    /// must not contain symlinks.
+    ///
+    /// Bind mounts and filesystems that are mounted twice create such aliases. Write access to one
+    /// is write access to all.
     #[must_use]
     pub fn other_places(&self, folder: &Path) -> Vec<PathBuf> {
         let mut places = Vec::new();
@@ -119,7 +128,7 @@ impl MountTable {
                     Err(_) if other.root.starts_with(&part) => other.place.clone(),
                     Err(_) => continue,
                 };
-                // Something else may be mounted over it there.
+                // Another mount may hide the alias.
                 let is_seen = || {
                     self.of(&place)
                         .is_some_and(|top| top.place == other.place && top.device == device)
@@ -132,13 +141,14 @@ impl MountTable {
         places
     }
 
-    /// The mount that a path is on.
+    /// Returns the mount that contains `path`.
     fn of(&self, path: &Path) -> Option<&MountEntry> {
         let around = self.0.iter().filter(|mount| path.starts_with(&mount.place));
         around.max_by_key(|mount| mount.place.as_os_str().len())
     }
 
-    /// What is reached from a folder: file systems, each with a folder of it.
+    /// Returns the subtrees reachable from `folder` as `(device, path within the filesystem)`
+    /// pairs.
     fn parts<'a>(&'a self, folder: &'a Path) -> impl Iterator<Item = (&'a [u8], PathBuf)> {
         let own = self.of(folder).and_then(|mount| {
             Some((&mount.device[..], mount.root.join(folder.strip_prefix(&mount.place).ok()?)))
@@ -153,7 +163,7 @@ fn wipe(mut bytes: Vec<u8>) {
     std::hint::black_box(&bytes);
 }
 
-/// Spaces and their like stand as three octal digits behind a backslash.
+/// Decodes a mountinfo path, in which whitespace and backslashes are escaped as `\ooo`.
 fn path(mut field: &[u8]) -> PathBuf {
     let mut bytes = Vec::with_capacity(field.len());
     loop {
@@ -176,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_has_any_number_of_optional_fields_and_may_lack_a_source() {
+    fn parses_optional_fields_and_empty_source() {
         let table = MountTable::parse(b"7 1 0:5 / /a rw shared:1 master:2 - cgroup  rw,cpu\n");
         let mount = &table.entries()[0];
         assert_eq!((mount.id, &*mount.kind, &*mount.options), (7, "cgroup", "rw,cpu"));
@@ -184,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_is_found_wherever_it_or_a_part_of_it_is_seen() {
+    fn finds_aliases_of_dir_and_submounts() {
         let table = MountTable::parse(
             b"1 0 8:1 / / rw - ext4 a rw\n\
               2 1 8:1 /srv/app/data /my\\040data rw - ext4 a rw\n\

@@ -1,4 +1,4 @@
-//! Packs files as a tar archive: the same files give the same bytes, wherever and whenever.
+//! A deterministic tar writer: the same files always produce the same bytes.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -18,37 +18,40 @@ use crate::walk::{Entry, Links, Walk};
 use crate::xattr::Attributes;
 
 const BLOCK: u64 = 512;
-/// How archives name extended attributes.
+/// The pax key prefix for extended attributes.
 const ATTRIBUTE: &[u8] = b"SCHILY.xattr.";
 
-/// What a file has besides what stat(2) tells.
+/// The contents of a file to be archived.
 #[derive(Debug)]
 pub enum Source {
-    /// Its data.
+    /// An open regular file.
     File(File),
-    /// It is a folder; what is in it are entries of their own.
+    /// An open directory. Its children are added as separate entries.
     Folder(Folder),
-    /// Where it leads.
+    /// The target of a symlink.
     Link(PathBuf),
-    /// Nothing: a pipe or a device.
+    /// A FIFO or device, which has no contents.
     Special,
-    /// It has gone, or become something else, while it was looked at.
+    /// The file was removed or changed type before it could be opened.
     Gone,
 }
 
 impl Source {
-    /// Opens what a walk has found, for where no device opens (a mount with `nodev`) or nobody else can put one.
+    /// Opens a walk entry. Only use this on a `nodev` mount or where an attacker cannot create
+    /// device nodes.
     ///
     /// # Errors
-    /// It can't be opened, though it is there.
+    ///
+    /// Returns an error if the file exists but cannot be opened.
     pub fn of(entry: &Entry) -> io::Result<Self> {
         Self::open(entry, Folder::file)
     }
 
-    /// The same by [`Folder::file_of_host`].
+    /// Opens a walk entry with [`Folder::file_of_host`], which never opens a device.
     ///
     /// # Errors
-    /// As of [`Self::of`].
+    ///
+    /// Returns an error if the file exists but cannot be opened.
     pub fn of_host(entry: &Entry) -> io::Result<Self> {
         Self::open(entry, Folder::file_of_host)
     }
@@ -73,17 +76,18 @@ impl Source {
         }
     }
 
-    /// A file, if it still is one.
+    /// Wraps an open regular file. `None` becomes [`Self::Gone`].
     #[must_use]
     pub fn file(file: Option<File>) -> Self {
         file.map_or(Self::Gone, Self::File)
     }
 
-    /// What is open itself; else what was met. Another may have come to its name since: its data is not to get the rights
-    /// of the one before.
+    /// Returns the metadata of the open descriptor, or `met` if there is none. This prevents a file
+    /// that was swapped in from being archived with the permissions of the original.
     ///
     /// # Errors
-    /// It can't be looked at.
+    ///
+    /// Returns any error from fstat(2).
     pub fn look(&self, met: &Stat) -> io::Result<Stat> {
         match self {
             Self::File(file) => Ok(rustix::fs::fstat(file)?),
@@ -93,35 +97,38 @@ impl Source {
     }
 }
 
-/// Writes an archive. Owners, rights, times in seconds and portable attributes are kept, and of several names
-/// of a file that they are one file. Holes are zeros: other engines refuse the headers that tell of them.
+/// A tar writer that preserves owners, permissions, mtimes in whole seconds, portable xattrs and
+/// hard links. Holes are written as zeros because other engines reject sparse headers.
 pub struct Packer<W: Write> {
     output: W,
-    /// Names are the archive's.
+    /// The first archive path of each hard-linked file.
     links: Links,
     attributes: Attributes,
 }
 
 impl<W: Write> Packer<W> {
-    /// Begins an archive.
+    /// Creates a packer that writes to `output`.
     pub fn new(output: W) -> Self {
         Self { output, links: Links::new(), attributes: Attributes::new() }
     }
 
-    /// Adds what a walk has found, by [`Source::of_host`], under a name of the archive's.
+    /// Opens a walk entry with [`Source::of_host`] and adds it to the archive as `name`.
     ///
     /// # Errors
-    /// It can't be read, or the archive can't be written.
+    ///
+    /// Fails if the file cannot be read or the archive cannot be written.
     pub fn add_entry(&mut self, name: &Path, entry: &Entry) -> io::Result<()> {
         let source = Source::of_host(entry)?;
         let found = source.look(&entry.found)?;
         self.add(name, &found, source)
     }
 
-    /// Adds a file, with what [`Source::look`] says of it; an empty name is the folder's that the archive is of.
+    /// Adds a file with the metadata returned by [`Source::look`]. An empty `name` denotes the
+    /// archive's root directory.
     ///
     /// # Errors
-    /// As of [`Self::add_entry`].
+    ///
+    /// Fails if the file cannot be read or the archive cannot be written.
     pub fn add(&mut self, name: &Path, found: &Stat, source: Source) -> io::Result<()> {
         let entry_type = match kind(found) {
             FileType::RegularFile => EntryType::Regular,
@@ -130,7 +137,7 @@ impl<W: Write> Packer<W> {
             FileType::Fifo => EntryType::Fifo,
             FileType::CharacterDevice => EntryType::Char,
             FileType::BlockDevice => EntryType::Block,
-            // An archive has no sockets.
+            // Tar cannot represent sockets.
             FileType::Socket | FileType::Unknown => return Ok(()),
         };
         if matches!(source, Source::Gone) {
@@ -170,10 +177,11 @@ impl<W: Write> Packer<W> {
         }
     }
 
-    /// Adds an empty file of root's, whose name says all.
+    /// Adds an empty root-owned marker file, such as a whiteout.
     ///
     /// # Errors
-    /// The archive can't be written.
+    ///
+    /// Fails if the archive cannot be written.
     pub fn add_mark(&mut self, name: &Path) -> io::Result<()> {
         let mut header = Header::new_gnu();
         header.set_entry_type(EntryType::Regular);
@@ -184,17 +192,18 @@ impl<W: Write> Packer<W> {
         self.write(header, name, b"", &[], io::empty())
     }
 
-    /// Ends the archive and returns where it went.
+    /// Writes the end-of-archive marker and returns the writer.
     ///
     /// # Errors
-    /// It can't be written.
+    ///
+    /// Fails if the archive cannot be written.
     pub fn finish(mut self) -> io::Result<W> {
         self.output.write_all(&[0; 2 * BLOCK as usize])?;
         self.output.flush()?;
         Ok(self.output)
     }
 
-    /// Records of the extended header that precedes an entry.
+    /// Returns the pax records for the file's portable xattrs.
     fn attributes(&mut self, file: impl AsFd) -> io::Result<Vec<Record>> {
         let found = self.attributes.of(file)?.into_iter();
         Ok(found.map(|(name, value)| ([ATTRIBUTE, &name].concat(), value)).collect())
@@ -207,7 +216,8 @@ impl<W: Write> Packer<W> {
         records: &[Record],
         file: &File,
     ) -> io::Result<()> {
-        // It may be written to meanwhile: the archive has the length that the header says.
+        // The file may change while it is read, so pad or truncate the data to the size in the
+        // header.
         let found = rustix::fs::fstat(file)?;
         let size = u64::try_from(found.st_size).unwrap_or(0);
         header.set_size(size);
@@ -248,7 +258,7 @@ impl<W: Write> Packer<W> {
         self.write_padded(&header, data)
     }
 
-    /// What the next entry is called, or has besides what its header can say.
+    /// Writes a GNU long name or pax header for the next entry.
     fn write_special(&mut self, kind: EntryType, data: &[u8]) -> io::Result<()> {
         let mut header = Header::new_gnu();
         let name = b"././@LongLink";
@@ -271,11 +281,13 @@ impl<W: Write> Packer<W> {
     }
 }
 
-/// Whether an archive tells all that is in a folder which nobody changes. It has no sockets, and not every attribute: with
-/// those, folders that differ give the same bytes.
+/// Returns whether `top` can be archived without loss. Archives omit sockets and some xattrs, so
+/// directories that differ in those produce the same bytes. The directory must not change during
+/// the call.
 ///
 /// # Errors
-/// It can't be read.
+///
+/// Fails if the directory cannot be read.
 pub fn is_packed_whole(top: &Folder) -> io::Result<bool> {
     let (mut walk, mut attributes) = (Walk::new(top), Attributes::new());
     while let Some(entry) = walk.next()? {
@@ -291,10 +303,11 @@ pub fn is_packed_whole(top: &Folder) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Key and value.
+/// A pax record as `(key, value)`.
 type Record = (Vec<u8>, Vec<u8>);
 
-/// `LENGTH KEY=VALUE\n`, whose length counts its own digits (pax(1), "pax Extended Header").
+/// Encodes a record as `LENGTH KEY=VALUE\n`, where the length includes its own digits (pax(1), "pax
+/// Extended Header").
 fn record((key, value): &Record) -> Vec<u8> {
     let rest = key.len() + value.len() + 3;
     let mut length = rest + 1;
@@ -335,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_archive_would_lack_is_known() {
+    fn detects_lossy_archives() {
         let dir = tempfile::tempdir().unwrap();
         let is_whole = || is_packed_whole(&Folder::at(dir.path()).unwrap()).unwrap();
         let (file, socket) = (dir.path().join("file"), dir.path().join("socket"));
@@ -351,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_records_length_counts_itself() {
+    fn record_length_includes_its_own_digits() {
         for length in 0..200 {
             let bytes = record(&(b"k".to_vec(), vec![b'v'; length]));
             let digits = bytes.split(|byte| *byte == b' ').next().unwrap();
@@ -360,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn others_read_names_links_and_holes_as_they_are() {
+    fn tar_crate_reads_long_names_links_and_holes() {
         let dir = tempfile::tempdir().unwrap();
         let long = OsString::from_vec(vec![0xff; 200]);
         fs::write(dir.path().join(&long), "data").unwrap();
@@ -385,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_to_a_files_name_does_not_come_to_its_rights() {
+    fn swapped_file_does_not_inherit_permissions() {
         let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str, mode| {
             let path = dir.path().join(name);
@@ -407,8 +420,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_to_a_file_meanwhile_makes_no_entries() {
-        /// Changes a file as soon as its header is there.
+    fn concurrent_truncation_keeps_archive_valid() {
+        /// A writer that truncates the source file once its header is written.
         struct Meddler(Vec<u8>, File);
         impl Write for Meddler {
             fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {

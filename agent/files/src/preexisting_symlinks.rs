@@ -1,4 +1,5 @@
-//! The links that a folder has before any container gets it: those are its owner's (docs/decisions/0037).
+//! Finds the symlinks that exist in a directory before any container mounts it. These are trusted
+//! because the directory's owner created them (docs/decisions/0037).
 
 use std::collections::VecDeque;
 use std::ffi::OsStr;
@@ -11,14 +12,15 @@ use rustix::fs::{Dir, FileType, OFlags, ResolveFlags};
 use crate::traced_path::{Link, open_plain};
 use crate::{Folder, kind, resolve};
 
-/// `./data`, `./volumes/db`, `./docker/volumes/db`.
+/// Maximum search depth, enough for `./data`, `./volumes/db` and `./docker/volumes/db`.
 const LEVELS: usize = 3;
-/// Entries that are looked at: a start waits for it.
+/// Maximum number of directory entries to examine. The scan delays the container's start.
 const MOST_ENTRIES: usize = 2000;
-/// Each takes room in the node's list.
+/// Maximum number of symlinks to return. The node has to store each of them.
 const MOST_LINKS: usize = 256;
 
-/// Those near the top, the uppermost first. What can't be read, or is another mount's, is left out.
+/// Searches the upper levels of `top` for symlinks, breadth first. Unreadable directories and other
+/// mounts are skipped.
 #[must_use]
 pub fn of(top: &Path) -> Vec<Link> {
     let mut search =
@@ -32,9 +34,9 @@ pub fn of(top: &Path) -> Vec<Link> {
 
 struct Search<'a> {
     top: &'a Path,
-    /// Yet to be read, by their paths from the top.
+    /// Directories still to be read, relative to `top`.
     folders: VecDeque<PathBuf>,
-    /// That may still be looked at.
+    /// The number of entries that may still be examined.
     entries: usize,
     links: Vec<Link>,
 }
@@ -73,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn those_near_the_top_are_found_and_none_behind_another() {
+    fn finds_shallow_symlinks_without_following_them() {
         let dir = tempfile::tempdir().unwrap();
         let top = dir.path().canonicalize().unwrap();
         std::fs::create_dir_all(top.join("a/b/c")).unwrap();

@@ -1,8 +1,7 @@
-//! Removes trees that others have made.
+//! Removes untrusted directory trees of any depth.
 //!
-//! Whoever controls an image or a container can nest directories without end, and
-//! `std::fs::remove_dir_all` goes down by calling itself: thirty thousand levels end the process,
-//! and again each time that it tries to finish. Here a tree's depth costs nothing but time.
+//! An image or container can nest directories arbitrarily deep. `std::fs::remove_dir_all` is
+//! recursive, so 30,000 levels crash the process on every attempt. Here, depth costs only time.
 
 use std::ffi::{CStr, CString};
 use std::io;
@@ -13,15 +12,15 @@ use std::path::Path;
 use rustix::fs::{AtFlags, CWD, Dir, FileType, IFlags, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 
-/// Levels that are gone down with a handle and a call for each. What lies deeper is moved up first.
+/// Maximum recursion depth. Deeper directories are first moved to the top level.
 const LEVELS: usize = 64;
 
-/// Removes a directory and everything in it. Never follows a link, nor goes into what is mounted
-/// below. What can't be removed stays, and the rest goes.
+/// Removes a directory and its contents without following symlinks or crossing mount points.
+/// Continues after errors and removes as much as possible.
 ///
 /// # Errors
 ///
-/// The first thing that could not be removed; when there is no such directory.
+/// Returns the first error encountered. Fails if the directory does not exist.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
     let top = open(CWD, path, ResolveFlags::empty())?;
     let mut removal = Removal { top: top.as_fd(), names: 0, done: 0, stuck: None, failed: None };
@@ -29,7 +28,7 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
         let before = (removal.names, removal.done);
         removal.failed = None;
         removal.empty(open(removal.top, c".", ResolveFlags::empty())?, LEVELS);
-        // To move up takes room. Where there is none, the lowest go first.
+        // Moving a directory needs disk space. If that failed, delete the deepest levels first.
         while let Some(deep) = removal.stuck.take() {
             removal.empty(deep, LEVELS);
         }
@@ -43,10 +42,11 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes a file that a container may have had.
+/// Removes a file, clearing any immutable or append-only flag that a container has set.
 ///
 /// # Errors
-/// It can't be removed, or is not there.
+///
+/// Fails if the file does not exist or cannot be removed.
 pub fn remove_file(path: &Path) -> io::Result<()> {
     let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
@@ -58,11 +58,11 @@ pub fn remove_file(path: &Path) -> io::Result<()> {
 
 struct Removal<'a> {
     top: BorrowedFd<'a>,
-    /// Those that were tried for directories at the top.
+    /// A counter used to name the directories that are moved to the top level.
     names: u64,
-    /// Directories that have been moved up, and what has been removed.
+    /// The number of entries moved or removed.
     done: u64,
-    /// One that could not be moved up.
+    /// A deep directory that could not be moved.
     stuck: Option<OwnedFd>,
     failed: Option<Errno>,
 }
@@ -91,7 +91,7 @@ impl Removal<'_> {
         kind: FileType,
         levels: usize,
     ) -> rustix::io::Result<()> {
-        // Some file systems don't tell the kind; a directory then says so itself.
+        // Some filesystems do not report the file type. A directory then fails with EISDIR.
         if kind != FileType::Directory {
             match unlink(parent, name, kind) {
                 Err(Errno::ISDIR) => {}
@@ -110,7 +110,7 @@ impl Removal<'_> {
             self.names += 1;
             let place = format!(".deep-{}", self.names);
             match rustix::fs::renameat(parent, name, self.top, place.as_str()) {
-                // The tree has such a name itself.
+                // The name is already taken, so try the next.
                 Err(Errno::EXIST | Errno::NOTEMPTY | Errno::NOTDIR) => {}
                 Ok(()) => return Ok(()),
                 Err(_) if unlink(parent, name, FileType::Directory).is_ok() => return Ok(()),
@@ -126,14 +126,14 @@ impl Removal<'_> {
 
     fn note(&mut self, result: rustix::io::Result<()>) {
         match result {
-            // Somebody else has removed it.
+            // The entry may have been removed concurrently.
             Ok(()) | Err(Errno::NOENT) => {}
             Err(error) => self.failed = self.failed.or(Some(error)),
         }
     }
 }
 
-/// Removes what is empty or no directory, also where a container with CAP_LINUX_IMMUTABLE has forbidden it
+/// Removes a file or empty directory, even if a container with CAP_LINUX_IMMUTABLE has protected it
 /// (ioctl_iflags(2)).
 fn unlink(parent: BorrowedFd<'_>, name: &CStr, kind: FileType) -> rustix::io::Result<()> {
     let how = match kind {
@@ -143,7 +143,7 @@ fn unlink(parent: BorrowedFd<'_>, name: &CStr, kind: FileType) -> rustix::io::Re
     match rustix::fs::unlinkat(parent, name, how) {
         Err(Errno::PERM) => {
             let _ = allow_changes(parent);
-            // To open anything else may do something.
+            // Opening other file types can have side effects.
             if matches!(kind, FileType::Directory | FileType::RegularFile) {
                 let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
                 let _ =
@@ -155,7 +155,7 @@ fn unlink(parent: BorrowedFd<'_>, name: &CStr, kind: FileType) -> rustix::io::Re
     }
 }
 
-/// Takes the flags away by which a file or directory can't be changed.
+/// Clears the immutable and append-only flags.
 fn allow_changes(file: impl AsFd) -> rustix::io::Result<()> {
     let flags = rustix::fs::ioctl_getflags(&file)?;
     rustix::fs::ioctl_setflags(&file, flags - (IFlags::IMMUTABLE | IFlags::APPEND))
@@ -177,7 +177,7 @@ mod tests {
 
     use super::*;
 
-    /// Nests directories as a container can: each from inside the last one.
+    /// Nests directories with relative paths, as a container can, to exceed PATH_MAX.
     fn nest(top: &Path, levels: usize) {
         let mut inside = open(CWD, top, ResolveFlags::empty()).unwrap();
         for _ in 0..levels {
@@ -188,8 +188,8 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_of_any_depth_goes() {
-        // In memory: a disk takes a minute for it.
+    fn removes_very_deep_tree() {
+        // Use tmpfs, because this takes a minute on a disk.
         let folder = tempfile::tempdir_in("/dev/shm").unwrap();
         let tree = folder.path().join("tree");
         fs::create_dir_all(tree.join("wide/a/b")).unwrap();
@@ -203,12 +203,13 @@ mod tests {
     }
 
     #[test]
-    fn a_deep_tree_goes_though_nothing_can_be_moved_up() {
+    fn removes_deep_tree_when_rename_fails() {
         let folder = tempfile::tempdir().unwrap();
         let tree = folder.path().join("tree");
         fs::create_dir_all(tree.join("a")).unwrap();
         nest(&tree.join("a"), 300);
-        // As on a full disk, it takes no new name. Not by root, or on a file system without flags.
+        // Simulate a full disk by making the directory immutable. This needs root and filesystem
+        // support.
         let top = fs::File::open(&tree).unwrap();
         let flags = rustix::fs::ioctl_getflags(&top).unwrap_or(IFlags::empty());
         let _ = rustix::fs::ioctl_setflags(&top, flags | IFlags::IMMUTABLE);
@@ -216,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_not_be_changed_goes_too() {
+    fn removes_immutable_files() {
         let folder = tempfile::tempdir().unwrap();
         let tree = folder.path().join("tree");
         fs::create_dir_all(tree.join("a/b")).unwrap();
@@ -225,7 +226,7 @@ mod tests {
             let file = fs::File::open(tree.join(name)).unwrap();
             let flags = rustix::fs::ioctl_getflags(&file).unwrap_or(IFlags::empty());
             if rustix::fs::ioctl_setflags(&file, flags | IFlags::IMMUTABLE).is_err() {
-                // Not by root, or a file system without them.
+                // Not running as root, or the filesystem has no inode flags.
                 return allow_changes(fs::File::open(tree.join("a")).unwrap()).unwrap_or_default();
             }
         }

@@ -1,8 +1,9 @@
-//! Paths that the kernel keeps beneath a folder (openat2(2)), also on a busy host.
+//! Path resolution confined to a directory (openat2(2)), with a fallback for busy hosts.
 //!
-//! The kernel gives up a walk over `..` (EAGAIN) when anything has been renamed or mounted meanwhile, anywhere on the host:
-//! one container could keep all others from starting. Then the path is spelled out here without links and `..`, and the kernel
-//! opens that. So it is always the kernel that keeps a walk beneath its folder.
+//! The kernel fails a confined lookup of `..` with EAGAIN if any rename or mount happens on the
+//! host at the same time, so one container could stop all others from starting. The fallback
+//! resolves symlinks and `..` in user space and passes the result to openat2. The kernel therefore
+//! always enforces the confinement.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -14,17 +15,21 @@ use rustix::io::Errno;
 
 use crate::kind;
 
-/// Bytes of a path (limits.h).
+/// Maximum path length in bytes, excluding the terminating NUL (limits.h).
 pub const MAX_PATH: usize = 4095;
-/// Links that one path may lead through (path_resolution(7)).
+/// Maximum number of symlinks followed in one lookup (path_resolution(7)).
 pub(crate) const MAX_LINKS: usize = 40;
-/// Names of a path and its links that are looked up here: as many as a path can have by itself.
+/// Maximum number of components resolved in user space, including those of symlink targets. Equals
+/// the most that a single path can have.
 const MAX_NAMES: usize = MAX_PATH.div_ceil(2);
 
-/// Opens a path from a folder, which is walked as `how` says; the empty one is the folder. Closed on exec.
+/// Opens `path` relative to `folder` with the resolve flags `how` and `O_CLOEXEC`. An empty path
+/// opens the directory itself.
 ///
 /// # Errors
-/// Those of openat2(2). EAGAIN only if a folder on this very way is moved, or the file is held by a lease.
+///
+/// Returns any error from openat2(2). EAGAIN occurs only if a directory on this path is moved or
+/// the file has a lease.
 pub fn resolve(
     folder: impl AsFd,
     path: &Path,
@@ -70,19 +75,19 @@ fn open_spelled_out(
             _ => way.go_down(name, !flags.contains(OFlags::NOFOLLOW))?,
         }
     }
-    Err(io::Error::other("its links take too long to follow"))
+    Err(io::Error::other("too many path components after resolving symlinks"))
 }
 
-/// A walk, name by name (path_resolution(7)).
+/// The state of a component-by-component path lookup (path_resolution(7)).
 struct Way<'a> {
     top: BorrowedFd<'a>,
     how: ResolveFlags,
     here: OwnedFd,
-    /// The names from the top to here, each with the device and inode of the folder that it is in.
+    /// The resolved components, each with the device and inode of its parent directory.
     behind: Vec<(Vec<u8>, (u64, u64))>,
-    /// The names to come, the next one last.
+    /// The remaining components in reverse order.
     ahead: Vec<Vec<u8>>,
-    /// How many have been followed.
+    /// The number of symlinks followed so far.
     links: usize,
 }
 
@@ -126,8 +131,8 @@ impl Way<'_> {
         Ok(())
     }
 
-    /// The kernel is asked whether it would follow it: not a magic link, one on a mount with `nosymfollow`, or at a
-    /// path's end one that `fs.protected_symlinks` is about.
+    /// Checks that the kernel would follow this symlink. It refuses magic links, symlinks on
+    /// `nosymfollow` mounts, and trailing symlinks restricted by `fs.protected_symlinks`.
     fn check_link(&mut self, mut name: Vec<u8>) -> io::Result<()> {
         self.links += 1;
         if self.links > MAX_LINKS {
@@ -171,7 +176,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_path_that_is_spelled_out_leads_where_the_kernel_goes(
+        fn userspace_resolution_matches_kernel(
             targets in prop::collection::vec(paths(), 4),
             paths in prop::collection::vec(paths(), 20),
             flags in select(&[OFlags::RDONLY, OFlags::DIRECTORY, OFlags::PATH]),
@@ -196,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_magic_links_nor_mounts_are_passed_by_spelling_out() {
+    fn userspace_resolution_rejects_magic_links_and_mounts() {
         let top = File::open("/").unwrap();
         let walk = |path: &str, refused| {
             let how = ResolveFlags::IN_ROOT | refused;

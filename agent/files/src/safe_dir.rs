@@ -1,7 +1,9 @@
-//! Files beneath a folder that somebody else can change meanwhile: a container's root, a volume.
+//! Race-free file access under a directory that an untrusted process can modify, such as a
+//! container rootfs or a volume.
 //!
-//! No path is walked twice. Each name is used from an open folder, and a folder is opened by the kernel
-//! without a link on the way, so that what is swapped in between two steps leads nowhere else.
+//! To prevent TOCTOU attacks, no path is resolved twice. Every operation is relative to an open
+//! directory, and the kernel opens directories without following symlinks, so swapping a path
+//! component cannot redirect it.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -16,7 +18,7 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-/// A folder, open for what is beneath it.
+/// An open directory used as the base for race-free file operations.
 #[derive(Debug)]
 pub struct Folder(OwnedFd);
 
@@ -26,7 +28,7 @@ impl AsFd for Folder {
     }
 }
 
-/// One that is open for reading.
+/// Wraps a directory descriptor, which must be open for reading.
 impl From<OwnedFd> for Folder {
     fn from(opened: OwnedFd) -> Self {
         Self(opened)
@@ -34,13 +36,21 @@ impl From<OwnedFd> for Folder {
 }
 
 impl Folder {
-    /// The folder at a path of the caller's own.
+    /// Opens the directory at a trusted path.
+    ///
+    /// # Errors
+    ///
+    /// Returns any error from open(2).
     pub fn at(path: &Path) -> io::Result<Self> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         Ok(Self(rustix::fs::open(path, flags, Mode::empty())?))
     }
 
-    /// Opens a path that is walked as is said (openat2(2)).
+    /// Opens `path` relative to this directory with the given resolve flags.
+    ///
+    /// # Errors
+    ///
+    /// Returns any error from openat2(2).
     pub fn resolve(
         &self,
         path: &Path,
@@ -50,36 +60,60 @@ impl Folder {
         crate::resolve(self, path, flags, resolve)
     }
 
-    /// Opens what a path means to those whose root this is: neither links nor `..` lead out, and magic
-    /// links (/proc/PID/root) lead nowhere.
+    /// Opens `path` as if this directory were the root. Symlinks and `..` cannot escape it, and
+    /// magic links such as /proc/PID/root are rejected.
+    ///
+    /// # Errors
+    ///
+    /// Returns any error from openat2(2).
     pub fn open(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
         self.resolve(path, flags, ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS)
     }
 
-    /// The folder that a path means to them.
+    /// Opens the directory at `path` as if this directory were the root.
+    ///
+    /// # Errors
+    ///
+    /// Returns any error from openat2(2).
     pub fn folder(&self, path: &Path) -> io::Result<Self> {
         self.open(path, OFlags::RDONLY | OFlags::DIRECTORY).map(Self)
     }
 
-    /// The folder at a path that has no link on its way.
+    /// Opens a subdirectory without following symlinks.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `path` contains a symlink, escapes this directory or cannot be opened.
     pub fn plain(&self, path: &Path) -> io::Result<Self> {
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
         self.resolve(path, OFlags::RDONLY | OFlags::DIRECTORY, resolve).map(Self)
     }
 
-    /// What a name is; of a link, the link.
+    /// Returns the metadata of `name` without following a symlink.
+    ///
+    /// # Errors
+    ///
+    /// Returns any error from fstatat(2).
     pub fn look(&self, name: &OsStr) -> io::Result<Stat> {
         Ok(statat(&self.0, name, AtFlags::SYMLINK_NOFOLLOW)?)
     }
 
-    /// What it is itself.
+    /// Returns the metadata of this directory.
+    ///
+    /// # Errors
+    ///
+    /// Returns any error from fstat(2).
     pub fn stat(&self) -> io::Result<Stat> {
         Ok(rustix::fs::fstat(&self.0)?)
     }
 
-    /// A regular file to read. None: another kind of file by now.
+    /// Opens `name` for reading. Returns `None` if it is not a regular file.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is missing or cannot be opened.
     pub fn file(&self, name: &OsStr) -> io::Result<Option<File>> {
-        // Of a pipe that was swapped in, the other end is not waited for.
+        // O_NONBLOCK avoids hanging if the file was replaced with a FIFO.
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY;
         match openat(&self.0, name, flags | OFlags::CLOEXEC, Mode::empty()) {
             Ok(file) => regular(file),
@@ -88,46 +122,75 @@ impl Folder {
         }
     }
 
-    /// The same where devices can be opened, which alone can have an effect on the host: nothing that was swapped in is
-    /// opened, but what was looked at, by the host's /proc.
+    /// Opens `name` for reading without ever opening a device, which could affect the host. The
+    /// type is checked on an `O_PATH` descriptor, which is then reopened through /proc. Returns
+    /// `None` if it is not a regular file.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be opened or /proc is not mounted.
     pub fn file_of_host(&self, name: &OsStr) -> io::Result<Option<File>> {
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         open_found(&openat(&self.0, name, flags, Mode::empty())?)
     }
 
-    /// The same of a path that is walked as is said (openat2(2)).
+    /// Resolves `path` with the given openat2(2) flags and opens it for reading. Returns `None`,
+    /// without opening it, if it is not a regular file.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be opened or /proc is not mounted.
     pub fn regular_of_host(&self, path: &Path, resolve: ResolveFlags) -> io::Result<Option<File>> {
         open_found(&self.resolve(path, OFlags::PATH, resolve)?)
     }
 
-    /// What a link says.
+    /// Returns the target of the symlink `name`.
+    ///
+    /// # Errors
+    ///
+    /// Returns any error from readlinkat(2).
     pub fn link(&self, name: &OsStr) -> io::Result<PathBuf> {
         let target = readlinkat(&self.0, name, Vec::new())?;
         Ok(PathBuf::from(OsStr::from_bytes(target.as_bytes())))
     }
 
-    /// A new file to write, its maker's alone.
+    /// Creates a file with mode 0600 and opens it for writing.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `name` exists or the file cannot be created.
     pub fn create(&self, name: &OsStr) -> io::Result<File> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         Ok(openat(&self.0, name, flags, Mode::RUSR | Mode::WUSR)?.into())
     }
 
-    /// A new file to write that has no name yet, its maker's alone. What ends before it has one leaves nothing.
+    /// Creates an unnamed file (`O_TMPFILE`) with mode 0600. It disappears if it is closed before
+    /// being linked.
+    ///
+    /// # Errors
+    ///
+    /// Returns any error from openat(2).
     pub fn unnamed(&self) -> io::Result<File> {
         let flags = OFlags::WRONLY | OFlags::TMPFILE | OFlags::CLOEXEC;
         Ok(openat(&self.0, c".", flags, Mode::RUSR | Mode::WUSR)?.into())
     }
 
-    /// Gives such a file its name, which must be free.
+    /// Links a file created by [`Self::unnamed`] into this directory as `name`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `name` exists or the link cannot be created.
     pub fn name(&self, file: &File, name: &OsStr) -> io::Result<()> {
         Ok(linkat(file, c"", &self.0, name, AtFlags::EMPTY_PATH)?)
     }
 
-    /// Gives a link, a pipe or a device that was just made here its owner. By its name alone, somebody could get
-    /// what he has put in its place since.
+    /// Sets the owner of a newly created symlink, FIFO or device. The type is verified on a
+    /// descriptor first, because an attacker could exploit a chown by name by swapping in another
+    /// file.
     ///
     /// # Errors
-    /// [`io::ErrorKind::NotFound`] when it is of another kind by now.
+    ///
+    /// Returns [`io::ErrorKind::NotFound`] if the file type or device number has changed.
     pub fn give(
         &self,
         name: &OsStr,
@@ -144,12 +207,16 @@ impl Folder {
     }
 }
 
-/// The regular file that a path of the host's leads to, to read. None: another kind of file, which is not opened.
+/// Opens a host path for reading. Returns `None`, without opening it, if it is not a regular file.
+///
+/// # Errors
+///
+/// Fails if the file cannot be opened or /proc is not mounted.
 pub fn regular_at(path: &Path) -> io::Result<Option<File>> {
     open_found(&rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?)
 }
 
-/// Opens what was only looked at, by the host's /proc, if it is a regular file.
+/// Reopens an `O_PATH` descriptor for reading through /proc if it refers to a regular file.
 fn open_found(found: &OwnedFd) -> io::Result<Option<File>> {
     if kind(&rustix::fs::fstat(found)?) != FileType::RegularFile {
         return Ok(None);
@@ -158,29 +225,33 @@ fn open_found(found: &OwnedFd) -> io::Result<Option<File>> {
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     match rustix::fs::open(&itself, flags, Mode::empty()) {
         Ok(file) => Ok(Some(file.into())),
-        // The file is there: what is missing is /proc.
-        Err(Errno::NOENT) => Err(io::Error::other(format!("there is no {itself}"))),
+        // The file exists, so ENOENT means that /proc is missing.
+        Err(Errno::NOENT) => Err(io::Error::other(format!("{itself} does not exist; check that /proc is mounted"))),
         Err(error) => Err(error.into()),
     }
 }
 
-/// A file, if it is a regular one.
+/// Converts a descriptor into a `File` if it refers to a regular file.
+///
+/// # Errors
+///
+/// Returns any error from fstat(2).
 pub fn regular(file: OwnedFd) -> io::Result<Option<File>> {
     let is_regular = kind(&rustix::fs::fstat(&file)?) == FileType::RegularFile;
     Ok(is_regular.then(|| file.into()))
 }
 
-/// What kind of file it is.
+/// Extracts the file type from a stat result.
 pub fn kind(found: &Stat) -> FileType {
     FileType::from_raw_mode(found.st_mode)
 }
 
-/// Its rights, without its kind.
+/// Extracts the permission bits from a stat result.
 pub fn mode(found: &Stat) -> Mode {
     Mode::from_raw_mode(found.st_mode)
 }
 
-/// When it was read and written last.
+/// Extracts the access and modification times from a stat result.
 pub fn times(found: &Stat) -> Timestamps {
     Timestamps {
         last_access: Timespec { tv_sec: found.st_atime as _, tv_nsec: found.st_atime_nsec as _ },
@@ -191,7 +262,7 @@ pub fn times(found: &Stat) -> Timestamps {
     }
 }
 
-/// A path's folder and its last name; both empty for the folder itself.
+/// Splits a path into its parent directory and file name. Both are empty for an empty path.
 pub fn split(path: &Path) -> (&Path, &OsStr) {
     (path.parent().unwrap_or(Path::new("")), path.file_name().unwrap_or_default())
 }
@@ -204,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_has_taken_the_place_of_a_new_link_is_given_to_nobody() {
+    fn chown_rejects_swapped_file() {
         let dir = tempfile::tempdir().unwrap();
         symlink("nowhere", dir.path().join("link")).unwrap();
         fs::write(dir.path().join("file"), "").unwrap();
@@ -216,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_regular_file_is_opened_where_devices_could_be() {
+    fn checked_open_accepts_only_regular_files() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("file"), "text").unwrap();
         fs::create_dir(dir.path().join("folder")).unwrap();
@@ -233,12 +304,12 @@ mod tests {
     }
 
     #[test]
-    fn a_path_of_the_hosts_may_be_somebodys_descriptor() {
+    fn opens_host_path_through_proc_fd() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         fs::write(&path, "text").unwrap();
         let held = File::open(&path).unwrap();
-        // It has no name any more.
+        // Unlink the file so that it is reachable only through the descriptor.
         fs::remove_file(&path).unwrap();
         let place = format!("/proc/{}/fd/{}", std::process::id(), held.as_raw_fd());
         let opened = regular_at(Path::new(&place)).unwrap().unwrap();
@@ -249,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn links_end_at_the_root_and_magic_ones_lead_nowhere() {
+    fn confines_symlinks_to_root_and_rejects_magic_links() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("etc")).unwrap();
         symlink("/../../etc", dir.path().join("out")).unwrap();

@@ -1,4 +1,5 @@
-//! Folders of the host's that containers are given. A folder is known by what it is, however a path spells it.
+//! Sets of host directories shared with containers. Directories are identified by device and inode,
+//! not by path.
 
 use std::fs;
 use std::os::fd::AsFd;
@@ -9,56 +10,59 @@ use rustix::fs::fstat;
 
 use crate::traced_path::Way;
 
-/// A device, and an inode of it.
+/// A `(device, inode)` pair.
 type Identity = (u64, u64);
 
-/// Folders that somebody else can write to.
+/// A set of directories that another party, such as a container, can write to.
 #[derive(Debug, Default)]
 pub struct Shared(Vec<Identity>);
 
 impl Shared {
-    /// Those of the paths that lead to a folder.
+    /// Creates a set from `folders`, skipping paths that do not resolve to a directory.
     pub fn of<P: AsRef<Path>>(folders: impl IntoIterator<Item = P>) -> Self {
         Self(folders.into_iter().filter_map(|path| identity(path.as_ref())).collect())
     }
 
-    /// Whether a path leads to one of them.
+    /// Returns whether `folder` resolves to a directory in the set.
     #[must_use]
     pub fn has(&self, folder: &Path) -> bool {
         !self.0.is_empty() && identity(folder).is_some_and(|one| self.0.contains(&one))
     }
 
-    /// Those for which [`is_hosts_own`] holds, as this process sees them now.
+    /// Returns the host system directories (see [`is_hosts_own`]) as this process currently sees
+    /// them.
     #[must_use]
     pub fn hosts_own() -> Self {
         Self::of(HOSTS_OWN)
     }
 
-    /// Whether a folder that is held is one of them.
+    /// Returns whether the open directory is in the set.
     #[must_use]
     pub fn holds(&self, folder: impl AsFd) -> bool {
         fstat(folder).is_ok_and(|found| self.0.contains(&(found.st_dev, found.st_ino)))
     }
 
-    /// Whether a way ends at one of them, or passes through it.
+    /// Returns whether the traced path ends at or passes through a directory in the set.
     #[must_use]
     pub fn is_on(&self, way: &Way) -> bool {
         way.folders().chain([&*way.place]).any(|folder| self.has(folder))
     }
 }
 
-/// Whether a path is of that folder, or passes through it.
+/// Returns whether `path` resolves to `folder` or passes through it.
 #[must_use]
 pub fn is_within(path: &Path, folder: &Path) -> bool {
     let folder = Shared::of([folder]);
-    // As far as it leads anywhere.
+    // Use the longest prefix that can be resolved.
     path.ancestors().find_map(|part| Way::of(part).ok()).is_some_and(|way| folder.is_on(&way))
 }
 
-/// The folders that are full of the host's own links. Who can write to one has the host anyway.
+/// Host system directories, which contain many legitimate symlinks. Write access to any of them
+/// already gives control of the host.
 const HOSTS_OWN: [&str; 8] = ["/", "/dev", "/etc", "/proc", "/run", "/sys", "/usr", "/var"];
 
-/// Whether a path without links is one of those. It is not walked: a container may have put a link to one in its place since.
+/// Returns whether a symlink-free path is a host system directory. The path is not resolved,
+/// because a container may have replaced it with a symlink to such a directory.
 #[must_use]
 pub fn is_hosts_own(place: &Path) -> bool {
     HOSTS_OWN.iter().any(|own| place == Path::new(own))
@@ -76,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_is_entered_however_it_is_spelled() {
+    fn is_within_ignores_path_spelling() {
         let dir = tempfile::tempdir().unwrap();
         let at = |path: &str| dir.path().join(path);
         for folder in ["app/data", "other"] {

@@ -1,4 +1,4 @@
-//! Holes of files: zeros that are nowhere on the disk, and need not be read either (lseek(2), "Seeking file data and
+//! Detects holes in sparse files so that reads can skip them (lseek(2), "Seeking file data and
 //! holes").
 
 use std::fs::File;
@@ -9,15 +9,15 @@ use std::os::unix::fs::FileExt;
 use rustix::fs::{SeekFrom, Stat};
 use rustix::io::Errno;
 
-/// Whether a file has less on the disk than in itself.
+/// Returns whether the file occupies less disk space than its size.
 #[must_use]
 pub fn has_holes(found: &Stat) -> bool {
     let size = u64::try_from(found.st_size).unwrap_or(0);
     u64::try_from(found.st_blocks).unwrap_or(0).saturating_mul(512) < size
 }
 
-/// The next part of a file that may hold something, from a place on; empty at the end if zeros alone follow. Where the
-/// file system knows of no holes, that is the rest. The file's own position is somewhere else afterwards.
+/// Returns the next data range at or after `from`, or `size..size` if only a hole remains. If the
+/// filesystem cannot report holes, returns the rest of the file. Moves the file offset.
 #[must_use]
 pub fn next_data(file: &File, from: u64, size: u64) -> Range<u64> {
     let begin = match rustix::fs::seek(file, SeekFrom::Data(from)) {
@@ -26,16 +26,16 @@ pub fn next_data(file: &File, from: u64, size: u64) -> Range<u64> {
         Err(_) => return from..size,
     };
     let end = rustix::fs::seek(file, SeekFrom::Hole(begin));
-    // Not behind where it begins, whatever the file has become meanwhile.
+    // Keep the range valid even if the file changed concurrently.
     begin..end.map_or(size, |end| end.min(size)).max(begin)
 }
 
-/// All bytes of a file, from the beginning. Its holes are not read: that would fill the kernel's cache with zeros.
+/// A file reader that synthesizes zeros for holes, because reading them would fill the page cache.
 pub(crate) struct Dense<'a> {
     file: &'a File,
     size: u64,
     at: u64,
-    /// What is known to hold something.
+    /// The current or next data range.
     data: Range<u64>,
 }
 
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_of_holes_reads_as_it_is() {
+    fn reads_sparse_file_with_zeroed_holes() {
         let mut file = tempfile::tempfile().unwrap();
         for (at, text) in [(70_000, "one"), (300_000, "two")] {
             file.write_all_at(text.as_bytes(), at).unwrap();
@@ -87,7 +87,7 @@ mod tests {
             io::Seek::rewind(&mut file).unwrap();
             file.read_to_end(&mut plain).unwrap();
             assert_eq!((dense == plain, dense.len() as u64), (true, size));
-            // Not every file system has holes.
+            // Not every filesystem supports holes.
             if has_holes(&found) {
                 assert!(next_data(&file, 0, size).start > 0);
                 assert_eq!(next_data(&file, 400_000, size), size..size);

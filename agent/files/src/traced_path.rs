@@ -1,5 +1,6 @@
-//! Paths of the host's on which somebody else may have put a link (CVE-2017-1002101). Such a path is walked once; who
-//! uses it judges the links that were met, and from then on goes by the place that it has led to, and by no link.
+//! Resolves host paths in which an attacker may have placed a symlink (CVE-2017-1002101). A path is
+//! resolved once. The caller validates the symlinks encountered, then uses only the resolved path
+//! without following symlinks.
 
 use std::ffi::OsStr;
 use std::io;
@@ -16,39 +17,43 @@ use rustix::io::Errno;
 use crate::resolve::MAX_LINKS;
 use crate::{kind, resolve};
 
-/// Of a mount whose links are not followed (statfs(2)).
+/// Mount flag that disables following symlinks (statfs(2)).
 const ST_NOSYMFOLLOW: u64 = 0x2000;
 
-/// Where a path has led, and by what (path_resolution(7)).
+/// A resolved path and the symlinks followed to reach it (path_resolution(7)).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Way {
-    /// Absolute, and without links unless the way [is magic](Self::is_magic). Its last names may be missing.
+    /// The resolved absolute path. It contains no symlinks unless [`Self::is_magic`] is set.
+    /// Trailing components may not exist.
     pub place: PathBuf,
-    /// Those that have been met.
+    /// The symlinks encountered, in order.
     pub links: Vec<Link>,
-    /// The last link is one of /proc, which does not say where it leads: the place has it, and what comes behind it.
+    /// Whether resolution stopped at a /proc link, whose real target cannot be read. The resolved
+    /// path then includes that link and the remaining components.
     pub is_magic: bool,
 }
 
 /// A symbolic link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Link {
-    /// Where it is, without links before it.
+    /// The path of the symlink, with its parent directories resolved.
     pub path: PathBuf,
-    /// What it says; nothing for one of /proc.
+    /// The symlink target, or an empty path for a /proc link.
     pub target: PathBuf,
 }
 
 impl Way {
-    /// Walks a path.
+    /// Resolves `path` and records the symlinks it passes through.
     ///
     /// # Errors
-    /// Those of the kernel's own walk, but for what is missing. A stranger's link in a folder such as /tmp is
-    /// refused wherever it is in the path, and whatever `fs.protected_symlinks` says.
+    ///
+    /// Fails like kernel path resolution, except that missing components are allowed. Another
+    /// user's symlink in a sticky world-writable directory such as /tmp is rejected anywhere in the
+    /// path, regardless of `fs.protected_symlinks`.
     pub fn of(path: &Path) -> io::Result<Self> {
         let mut way = Self { place: PathBuf::new(), links: Vec::new(), is_magic: false };
         let mut rest = std::path::absolute(path)?;
-        // None below what is missing.
+        // `None` once a component does not exist.
         let mut here = None;
         loop {
             let mut parts = rest.components();
@@ -87,16 +92,17 @@ impl Way {
         }
     }
 
-    /// The folders around its place and around its links, some of them several times.
+    /// Returns the ancestors of the resolved path and of each symlink, possibly with duplicates.
     pub fn folders(&self) -> impl Iterator<Item = &Path> {
         let links = self.links.iter().map(|link| &link.path);
         links.chain([&self.place]).flat_map(|path| path.ancestors().skip(1))
     }
 
-    /// Holds what is at its place now.
+    /// Opens the resolved path with `O_PATH`.
     ///
     /// # Errors
-    /// As [`open_plain`].
+    ///
+    /// Fails in the same cases as [`open_plain`].
     pub fn open(&self) -> io::Result<OwnedFd> {
         match self.is_magic {
             true => Ok(openat(CWD, &self.place, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?),
@@ -104,10 +110,11 @@ impl Way {
         }
     }
 
-    /// Makes its place a folder, with those before it that are missing.
+    /// Creates a directory at the resolved path, including missing parents.
     ///
     /// # Errors
-    /// As [`open_plain`], and those of mkdir(2).
+    ///
+    /// Returns any error from [`open_plain`] or mkdir(2).
     pub fn make_folders(&self) -> io::Result<()> {
         let mut made = Self { place: PathBuf::from("/"), ..self.clone() };
         for name in self.place.iter().skip(1) {
@@ -120,20 +127,21 @@ impl Way {
     }
 }
 
-/// Holds what is at a path (`O_PATH`).
+/// Opens `path` with `O_PATH` without following symlinks.
 ///
 /// # Errors
-/// Those of open(2), and ELOOP for any link on the way.
+///
+/// Returns any error from open(2), or ELOOP if the path contains a symlink.
 pub fn open_plain(path: &Path) -> io::Result<OwnedFd> {
     let open = |flags| resolve(CWD, path, OFlags::PATH | flags, ResolveFlags::NO_SYMLINKS);
-    // Only for who asks for a folder the kernel mounts what is mounted on demand.
+    // Try O_DIRECTORY first, because O_PATH alone does not trigger automounts.
     open(OFlags::DIRECTORY).or_else(|_| open(OFlags::empty()))
 }
 
 enum Found {
     Link(PathBuf),
     MagicLink,
-    /// None where it is missing.
+    /// Any other file type, or `None` if the name does not exist.
     Other(Option<OwnedFd>),
 }
 
@@ -158,13 +166,14 @@ fn look(folder: Option<&OwnedFd>, name: &OsStr) -> io::Result<Found> {
     }
     if is_planted(&itself, &fstat(folder)?) {
         let name = name.display();
-        let words = format!("{name} is another user's link, in a folder that all can write to");
+        let words = format!("{name} is another user's symlink in a world-writable directory");
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, words));
     }
     Ok(Found::Link(OsStr::from_bytes(readlinkat(&found, c"", Vec::new())?.as_bytes()).into()))
 }
 
-/// Whether something is a stranger's, in a folder that all can write to (the rule of `fs.protected_symlinks`).
+/// Returns whether `entry` is in a sticky world-writable directory and is owned by neither the
+/// current user nor the directory's owner (the `fs.protected_symlinks` rule).
 #[must_use]
 pub fn is_planted(entry: &Stat, folder: &Stat) -> bool {
     let is_public = Mode::from_raw_mode(folder.st_mode).contains(Mode::SVTX | Mode::WOTH);
@@ -195,7 +204,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_way_ends_where_the_kernels_does(
+        fn resolution_matches_kernel(
             targets in prop::collection::vec(paths(), 4),
             paths in prop::collection::vec(paths(), 20),
         ) {
@@ -211,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn each_link_is_told_by_the_place_that_it_really_has() {
+    fn records_symlinks_by_resolved_path() {
         let (_dir, top) = host();
         symlink("d", top.join("current")).unwrap();
         symlink("../d/d", top.join("d/inner")).unwrap();
@@ -223,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_has_come_since_is_not_followed() {
+    fn does_not_follow_symlink_created_after_resolution() {
         let (_dir, top) = host();
         let way = Way::of(&top.join("a/b")).unwrap();
         symlink("d", top.join("a")).unwrap();
@@ -236,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn links_of_proc_are_left_to_the_kernel() {
+    fn leaves_proc_links_unresolved() {
         let way = Way::of(Path::new("/proc/self/ns/net")).unwrap();
         assert!(way.is_magic && way.open().is_ok());
         assert!(!Way::of(Path::new("/proc/version")).unwrap().is_magic);

@@ -1,10 +1,10 @@
-//! Foreign text in messages. Errors travel into logs, statuses and the replicated log, so what an
-//! image or a server has written into them is cut to a length that people read.
+//! Truncates untrusted text for error messages. Errors end up in logs, statuses and the Raft log,
+//! so text from an image or a server must be kept short.
 
-/// Characters that are shown of one foreign text.
+/// Maximum number of characters in an excerpt.
 const LONGEST: usize = 200;
 
-/// The beginning of a text, in one line.
+/// Removes control characters from `text` and truncates it to 200 characters.
 #[must_use]
 pub fn excerpt(text: &str) -> String {
     let mut characters = text.chars().filter(|character| !character.is_control());
@@ -15,10 +15,10 @@ pub fn excerpt(text: &str) -> String {
     shown
 }
 
-/// The same for a name that need not be text, such as a path in an archive.
+/// Returns an [`excerpt`] of bytes that may not be UTF-8, such as a path in an archive.
 #[must_use]
 pub fn excerpt_of(bytes: &[u8]) -> String {
-    // No character is longer than four bytes.
+    // A UTF-8 character is at most four bytes long.
     let enough = bytes.len().min(LONGEST * 4 + 4);
     excerpt(&String::from_utf8_lossy(&bytes[..enough]))
 }
@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_grows_by_a_line_at_most() {
+    fn excerpt_is_one_bounded_line() {
         assert_eq!(excerpt("a\nb\u{1b}[1m"), "ab[1m");
         assert_eq!(excerpt(&"ü".repeat(1 << 20)).chars().count(), LONGEST + 1);
         assert_eq!(excerpt_of(&[b'x'; 1 << 20]).chars().count(), LONGEST + 1);

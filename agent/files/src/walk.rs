@@ -1,5 +1,5 @@
-//! All that is beneath a folder that somebody else has filled: how much that is, how deep and under which
-//! names is up to them. None of it decides how much memory it takes to go through it.
+//! Traverses an untrusted directory tree in bounded memory, regardless of its size, depth and file
+//! names.
 
 use std::collections::{BinaryHeap, HashMap};
 use std::ffi::{OsStr, OsString};
@@ -13,49 +13,49 @@ use rustix::io::Errno;
 
 use crate::safe_dir::{Folder, kind};
 
-/// Bytes of names that are held at once, but for what is being read.
+/// Maximum bytes of buffered names, excluding the batch that is being read.
 const ROOM: usize = 32 << 20;
-/// A folder's names have one part in so many of that, however much those above it hold: to read some of a folder's names,
-/// one goes through all of them.
+/// Each directory may buffer the limit divided by this number, however much its ancestors hold.
+/// Small batches would be slow, because each batch scans the whole directory.
 const PART: usize = 4;
-/// What an allocation takes besides what is in it.
+/// Estimated allocator overhead per allocation, in bytes.
 const OVERHEAD: usize = 16;
 
-/// Something beneath a folder.
+/// A file or directory found by a [`Walk`].
 pub struct Entry {
-    /// What it is in.
+    /// The parent directory.
     pub folder: Rc<Folder>,
-    /// Its name in that.
+    /// The file name within the parent directory.
     pub name: OsString,
-    /// From where the walk began.
+    /// The path relative to the root of the walk.
     pub path: PathBuf,
-    /// What it was when it was met.
+    /// The metadata at the time the entry was visited.
     pub found: Stat,
 }
 
-/// A walk in the order of names, each folder before what is in it. Of the folders, one is open at a time.
+/// A pre-order directory traversal sorted by name. Keeps one subdirectory open at a time.
 pub struct Walk<'a> {
     top: &'a Folder,
-    /// From the top to the folder that it is in.
+    /// The stack of directories from the root to the current directory.
     levels: Vec<Level>,
-    /// That folder.
+    /// The current directory, relative to the root.
     path: PathBuf,
     open: Option<Rc<Folder>>,
-    /// Bytes that names may take, and do.
+    /// Maximum bytes of buffered names. `held` is the current usage.
     room: usize,
     held: usize,
 }
 
-/// A folder that is being gone through.
+/// The traversal state of one directory.
 struct Level {
-    /// What comes next is last.
+    /// Buffered names in reverse order.
     names: Vec<OsString>,
-    /// There may be more in it after this name.
+    /// The name after which to resume reading, or `None` if the directory has been read completely.
     after: Option<OsString>,
 }
 
 impl<'a> Walk<'a> {
-    /// A walk from a folder down; that one is not met.
+    /// Creates a walk over the contents of `top`. `top` itself is not returned.
     pub fn new(top: &'a Folder) -> Self {
         Self::within(top, ROOM)
     }
@@ -64,11 +64,13 @@ impl<'a> Walk<'a> {
         Self { top, levels: vec![Level::new()], path: PathBuf::new(), open: None, room, held: 0 }
     }
 
-    /// The next one. What goes away meanwhile is passed by.
+    /// Returns the next entry. Entries that are removed during the walk are skipped.
     ///
     /// # Errors
-    /// A folder can't be read, or lies deeper than any path can say ([`io::ErrorKind::InvalidFilename`]).
-    #[allow(clippy::should_implement_trait)] // it can fail, and the caller has more to do than to collect
+    ///
+    /// Fails if a directory cannot be read, or with [`io::ErrorKind::InvalidFilename`] if its path
+    /// is too long.
+    #[allow(clippy::should_implement_trait)] // not an Iterator: it is fallible, and callers steer the walk between calls
     pub fn next(&mut self) -> io::Result<Option<Entry>> {
         while let Some(level) = self.levels.last_mut() {
             if let Some(name) = level.names.pop() {
@@ -96,7 +98,7 @@ impl<'a> Walk<'a> {
         Ok(None)
     }
 
-    /// Passes by what is in the folder that was met last.
+    /// Skips the contents of the directory that was just returned.
     pub fn leave(&mut self) {
         let is_begun = |level: &Level| level.after.as_ref().is_none_or(|name| !name.is_empty());
         if self.levels.len() > 1 && self.levels.last().is_some_and(|level| !is_begun(level)) {
@@ -106,7 +108,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Takes the next names of the folder that the walk is in.
+    /// Reads the next batch of names from the current directory.
     fn read(&mut self, folder: &Folder, after: &OsStr) -> io::Result<()> {
         let (names, is_all) = names(folder, after, self.room / PART)?;
         self.held += names.iter().map(|name| size(name)).sum::<usize>();
@@ -119,8 +121,8 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Forgets names of the outermost folders, which are needed last: they are read again when the walk is back there. That is
-    /// rare, because a folder's names are forgotten only when those beneath it fill most of the room.
+    /// Evicts the buffered names of the outermost directories, which are needed last and are read
+    /// again later. This is rare, because their descendants must first fill most of the buffer.
     fn make_room(&mut self) {
         for (level, inside) in self.levels.iter_mut().zip(&self.path) {
             if self.held <= self.room {
@@ -139,7 +141,7 @@ impl<'a> Walk<'a> {
         }
         let opened = self.top.plain(&self.path).map_err(|error| match error.kind() {
             io::ErrorKind::InvalidFilename => {
-                let why = "there are folders deeper in each other than a path can say";
+                let why = "directories are nested deeper than the maximum path length allows";
                 io::Error::new(error.kind(), why)
             }
             _ => error,
@@ -149,7 +151,7 @@ impl<'a> Walk<'a> {
 }
 
 impl Level {
-    /// Nothing of it is read yet.
+    /// Creates the state for a directory that has not been read yet.
     fn new() -> Self {
         Self { names: Vec::new(), after: Some(OsString::new()) }
     }
@@ -159,11 +161,12 @@ fn size(name: &OsStr) -> usize {
     name.len() + size_of::<OsString>() + OVERHEAD
 }
 
-/// The first names after one that have room, one at least, in order; and whether these are all. A folder with
-/// more is read several times.
+/// Returns the sorted names after `after` that fit in `room` bytes (at least one), and whether the
+/// listing is complete. Larger directories take several passes.
 fn names(folder: &Folder, after: &OsStr, room: usize) -> io::Result<(Vec<OsString>, bool)> {
     let (mut names, mut taken) = (BinaryHeap::new(), 0);
-    // The first that there was no room for. A shorter one behind it is no more among them: those between would be lost.
+    // The smallest name that did not fit. Later names are excluded even if they fit, or the next
+    // batch would skip the names in between.
     let mut left: Option<OsString> = None;
     for entry in Dir::read_from(folder)? {
         let entry = entry?;
@@ -182,7 +185,7 @@ fn names(folder: &Folder, after: &OsStr, room: usize) -> io::Result<(Vec<OsStrin
     Ok((names.into_sorted_vec(), left.is_none()))
 }
 
-/// None for what is not there, or is no folder any more.
+/// Returns `None` instead of an error if the entry is missing or no longer a directory.
 fn there<T>(found: io::Result<T>) -> io::Result<Option<T>> {
     match found {
         Ok(found) => Ok(Some(found)),
@@ -193,19 +196,20 @@ fn there<T>(found: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Room for what has to be remembered of a walk to its end.
+/// A memory budget for data that is retained until a walk finishes.
 pub struct Memory(usize);
 
 impl Memory {
-    /// Room for so many bytes.
+    /// Creates a budget of `bytes` bytes.
     pub fn new(bytes: usize) -> Self {
         Self(bytes)
     }
 
-    /// Takes it for a path and what belongs to it.
+    /// Reserves memory for `path` and an associated `T`.
     ///
     /// # Errors
-    /// [`io::ErrorKind::FileTooLarge`]: there is no more.
+    ///
+    /// Returns [`io::ErrorKind::FileTooLarge`] if the budget is exhausted.
     pub fn take<T>(&mut self, path: &Path) -> io::Result<()> {
         let left = self.0.checked_sub(path.as_os_str().len() + size_of::<T>() + OVERHEAD);
         self.0 = left.ok_or(io::ErrorKind::FileTooLarge)?;
@@ -217,14 +221,14 @@ impl Memory {
     }
 }
 
-/// Files with several names, each until all of them were met.
+/// Tracks hard-linked files until all of their links have been visited.
 pub struct Links {
-    /// By device and inode: the first name, and how many are still to come.
+    /// The first path and the number of unvisited links, by device and inode.
     first: HashMap<(u64, u64), (PathBuf, u64)>,
     memory: Memory,
 }
 
-/// What is remembered of a file besides its path; hash maps have some places free.
+/// A type whose size estimates one map entry. Doubled to allow for spare hash map capacity.
 type Link = [((u64, u64), (PathBuf, u64)); 2];
 
 impl Default for Links {
@@ -234,13 +238,13 @@ impl Default for Links {
 }
 
 impl Links {
-    /// None yet.
+    /// Creates an empty tracker.
     #[must_use]
     pub fn new() -> Self {
         Self { first: HashMap::new(), memory: Memory::new(ROOM) }
     }
 
-    /// The first name of a file that has been met.
+    /// Returns the first path recorded for this inode, if any, and counts one more link as visited.
     pub fn find(&mut self, found: &Stat) -> Option<PathBuf> {
         let inode = (found.st_dev, found.st_ino);
         let (path, left) = self.first.get_mut(&inode)?;
@@ -253,15 +257,16 @@ impl Links {
         Some(path)
     }
 
-    /// Remembers the first name.
+    /// Records the first path of a hard-linked file.
     ///
     /// # Errors
-    /// There are too many of which other names are still to come.
+    ///
+    /// Fails if tracking the file would exceed the memory budget.
     pub fn add(&mut self, found: &Stat, path: &Path) -> io::Result<()> {
         self.memory.take::<Link>(path).map_err(|error| {
-            io::Error::new(error.kind(), "there are too many files with several names")
+            io::Error::new(error.kind(), "too many files with multiple hard links")
         })?;
-        #[allow(clippy::unnecessary_cast)] // it is smaller on some machines
+        #[allow(clippy::unnecessary_cast)] // `st_nlink` is narrower on some platforms
         let left = (found.st_nlink as u64).saturating_sub(1);
         self.first.insert((found.st_dev, found.st_ino), (path.to_owned(), left));
         Ok(())
@@ -281,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_walk_is_sorted_and_goes_through_no_link() {
+    fn walk_is_sorted_and_does_not_follow_symlinks() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir_all(dir.path().join("b/c")).unwrap();
         for file in ["a", "b/c/d", "b/e", "f"] {
@@ -295,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_can_be_left_when_it_is_met() {
+    fn can_skip_directory_contents() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir_all(dir.path().join("a/b")).unwrap();
         fs::create_dir_all(dir.path().join("c/d")).unwrap();
@@ -312,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_with_more_names_than_there_is_room_for_is_gone_through_all_the_same() {
+    fn walks_directory_larger_than_buffer() {
         let dir = tempfile::tempdir().unwrap();
         let mut all = Vec::new();
         for folder in 0..3 {
@@ -337,7 +342,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn all_is_met_whatever_the_names_and_the_room(
+        fn result_is_independent_of_buffer_size(
             files in proptest::collection::btree_set("[a-c]{1,60}(/[a-c]{1,60}){0,2}", 0..40),
             room in 0..3000_usize,
         ) {
@@ -348,9 +353,9 @@ mod tests {
         }
     }
 
-    /// Each is gone through as often as its names are read.
+    /// Each batch of names costs one full scan of the directory.
     #[test]
-    fn a_large_folder_is_read_a_few_times_however_full_those_above_it_are() {
+    fn full_ancestors_do_not_cause_excessive_rescans() {
         const FULL: usize = 800;
         const LARGE: usize = 4000;
         let dir = tempfile::tempdir().unwrap();
@@ -367,7 +372,7 @@ mod tests {
         let all = 12 * (FULL + 1) + LARGE;
 
         let top = Folder::at(dir.path()).unwrap();
-        // For the names of six full folders.
+        // The buffer holds the names of six full directories.
         let mut walk = Walk::within(&top, 6 * FULL * size(OsStr::new("f0000")));
         let (mut met, mut gone_through) = (0, 0);
         loop {
@@ -385,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_forgotten_with_its_last_name() {
+    fn hard_link_entry_is_dropped_after_last_link() {
         let dir = tempfile::tempdir().unwrap();
         let (first, second) = (dir.path().join("first"), dir.path().join("second"));
         fs::write(&first, "").unwrap();
@@ -400,6 +405,6 @@ mod tests {
         }
         assert_eq!(links.memory.0, before);
         links.memory = Memory::new(10);
-        assert!(links.add(&found, &first).unwrap_err().to_string().contains("several names"));
+        assert!(links.add(&found, &first).unwrap_err().to_string().contains("multiple hard links"));
     }
 }

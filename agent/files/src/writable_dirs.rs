@@ -11,48 +11,53 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// Its name, beside the agent's socket.
+/// File name of the record, in the directory of the agent's socket.
 pub const FILE: &str = "written";
 
-/// Bytes that it may have: millions of folders.
+/// Maximum size of the record in bytes, enough for millions of directories.
 pub const MOST_BYTES: u64 = 256 << 20;
-/// Guarded parts of one folder that are told apart. Images and containers choose them.
+/// Maximum number of guarded subpaths tracked per directory. Images and containers control these
+/// paths.
 const MOST_PARTS: usize = 128;
-/// Bytes of such a part, from its folder.
+/// Maximum length in bytes of a guarded subpath, relative to its directory.
 const LONGEST_PART: usize = 512;
 
 const FOLDER: u8 = b'w';
 const GUARDED: u8 = b'g';
 const SOURCE: u8 = b's';
 const PRIOR_LINK: u8 = b'l';
-/// After each half of such an entry. No text has it (RFC 3629).
+/// Terminates each path in a two-path entry. This byte never occurs in UTF-8 (RFC 3629).
 const END_OF_PATH: u8 = 0xff;
 
-/// Absolute paths without links.
+/// The host paths that containers have had write access to. Paths are absolute, with symlinks
+/// resolved.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Written {
-    /// Those that a container could write to.
+    /// Directories that a container had write access to.
     pub folders: BTreeSet<PathBuf>,
-    /// Parts of them, or all of one, that it was kept from, as by a mount over them.
+    /// Paths at or below those directories that the container was denied access to, for example by
+    /// a mount on top.
     pub guarded: BTreeSet<PathBuf>,
-    /// Sources of mounts that have links on their way, as they were written, each with a place that it was let lead to
+    /// Mount sources that contain symlinks, as `(path as specified, approved resolved path)`
     /// (docs/decisions/0037).
     pub sources: BTreeSet<(String, String)>,
-    /// Links that were there before the folders around them were listed, each with what it said.
+    /// Symlinks that existed before their directory was recorded as writable, as `(path, target)`.
     pub prior_links: BTreeSet<(String, String)>,
 }
 
 impl Written {
-    /// What a file has; nothing where there is none.
+    /// Loads the record from `file`. A missing file yields an empty record.
     ///
     /// # Errors
-    /// It can't be read, or is too large: a part of it would let links through.
+    ///
+    /// Fails if the file is unreadable or too large. A partial record would let unsafe symlinks
+    /// through.
     pub fn read(file: &Path) -> io::Result<Self> {
         let mut bytes = Vec::new();
         match crate::regular_at(file) {
             Err(error)
                 if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
-            // Beside a forwarded socket anything may have that name.
+            // Next to a forwarded socket, an unrelated file may have this name.
             Ok(None) => {}
             Ok(Some(file)) => drop(file.take(MOST_BYTES + 1).read_to_end(&mut bytes)?),
             Err(error) => return Err(error),
@@ -80,14 +85,15 @@ impl Written {
         written
     }
 
-    /// As a file has it. Each entry begins with a zero, so more can be appended, also behind one that a full disk has cut off.
+    /// Serializes the record. Each entry starts with a NUL byte, so appending is safe even after an
+    /// entry that a full disk truncated.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         for (kind, paths) in [(FOLDER, &self.folders), (GUARDED, &self.guarded)] {
             for path in paths {
                 bytes.extend([0, kind]);
-                // No path has a zero, and what follows one would be another entry.
+                // Cut the path at a NUL byte, which would otherwise inject another entry.
                 bytes.extend(path.as_os_str().as_bytes().iter().take_while(|byte| **byte != 0));
             }
         }
@@ -102,7 +108,8 @@ impl Written {
         bytes
     }
 
-    /// What has to be added to the other. A folder that would have too many guarded parts there, or too long a one, is guarded as a whole.
+    /// Returns the entries that `other` lacks. If a directory would get too many guarded subpaths,
+    /// or one that is too long, the whole directory is guarded instead.
     #[must_use]
     pub fn additions_to(&self, other: &Self) -> Self {
         let mut guarded = BTreeSet::new();
@@ -115,7 +122,8 @@ impl Written {
             let innermost = part.ancestors().find(|folder| self.folders.contains(*folder));
             guarded.insert(innermost.filter(is_full).unwrap_or(part).to_owned());
         }
-        // Where the other has the folder, a container may have come before whoever has looked.
+        // If `other` already lists the directory, a container may have created the symlink before
+        // the scan.
         let prior =
             self.prior_links.iter().filter(|(link, _)| other.around(link.as_ref()).is_none());
         Self {
@@ -126,7 +134,7 @@ impl Written {
         }
     }
 
-    /// Those that lie within a folder, by their paths from there.
+    /// Returns the entries below `folder`, with paths relative to it.
     #[must_use]
     pub fn within(&self, folder: &Path) -> Self {
         let of = |paths: &BTreeSet<PathBuf>| {
@@ -138,7 +146,9 @@ impl Written {
         Self { folders: of(&self.folders), guarded: of(&self.guarded), ..Self::default() }
     }
 
-    /// Whether whoever may have made a link had all of the place that it leads to. Neither path passes a link.
+    /// Returns whether `link` may resolve to `place`: any container that could have created the
+    /// symlink must already have had full access to the target. Neither path may pass through a
+    /// symlink.
     #[must_use]
     pub fn lets_lead(&self, link: &Path, place: &Path) -> bool {
         let is_kept = |part: &PathBuf| place.starts_with(part) || part.starts_with(place);
@@ -146,13 +156,13 @@ impl Written {
             .is_none_or(|folder| place.starts_with(folder) && !self.guarded.iter().any(is_kept))
     }
 
-    /// The innermost of the folders that something is in.
+    /// Returns the innermost writable directory that contains `path`.
     #[must_use]
     pub fn around<'a>(&self, path: &'a Path) -> Option<&'a Path> {
         path.ancestors().skip(1).find(|folder| self.folders.contains(*folder))
     }
 
-    /// Takes in what the other has.
+    /// Adds all entries of `other`.
     pub fn extend(&mut self, other: Self) {
         self.folders.extend(other.folders);
         self.guarded.extend(other.guarded);
@@ -160,7 +170,7 @@ impl Written {
         self.prior_links.extend(other.prior_links);
     }
 
-    /// Paths of all kinds.
+    /// Returns the total number of entries.
     #[must_use]
     pub fn count(&self) -> usize {
         let paths = [&self.folders, &self.guarded];
@@ -168,14 +178,15 @@ impl Written {
     }
 }
 
-/// None for an entry that was cut off: its place would be a folder around the real one.
+/// Decodes a two-path entry. Returns `None` if it is truncated, because a truncated path could name
+/// an ancestor of the real target.
 fn pair(bytes: &[u8]) -> Option<(String, String)> {
     let mut paths = bytes.strip_suffix(&[END_OF_PATH])?.split(|byte| *byte == END_OF_PATH);
     let mut next = || String::from_utf8(paths.next()?.to_vec()).ok();
     Some((next()?, next()?))
 }
 
-/// A folder and what is in it, by the paths from there.
+/// Returns the paths at or below `folder`, relative to it.
 fn below<'a>(paths: &'a BTreeSet<PathBuf>, folder: &Path) -> impl Iterator<Item = &'a Path> {
     paths.range(folder.to_owned()..).map_while(move |path| path.strip_prefix(folder).ok())
 }
@@ -185,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ever_new_parts_of_a_folder_are_guarded_and_take_no_more_room() {
+    fn too_many_guarded_paths_guard_whole_dir() {
         let mut list = Written::default();
         for start in 0..5 {
             let guarded = (0..100).map(|part| format!("/srv/{start}/{part}").into()).collect();
@@ -202,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn no_link_is_prior_that_is_found_in_a_listed_folder() {
+    fn symlink_in_recorded_dir_is_not_preexisting() {
         let links = |paths: &[&str]| paths.iter().map(|&path| (path.into(), "/".into())).collect();
         let list = Written { folders: ["/srv/app/in".into()].into(), ..Written::default() };
         let prior_links = links(&["/srv/app/data", "/srv/app/in/data"]);
@@ -213,14 +224,14 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_too_large_is_not_read_in_part() {
+    fn rejects_oversized_file() {
         let file = tempfile::NamedTempFile::new().unwrap();
         file.as_file().set_len(MOST_BYTES + 1).unwrap();
         assert_eq!(Written::read(file.path()).unwrap_err().kind(), ErrorKind::FileTooLarge);
     }
 
     #[test]
-    fn what_is_appended_behind_a_torn_entry_is_read() {
+    fn reads_entries_appended_after_torn_write() {
         let of = |folder: &str| Written {
             folders: [folder.into()].into(),
             guarded: [Path::new(folder).join("a\nb")].into(),

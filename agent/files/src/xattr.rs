@@ -1,4 +1,4 @@
-//! Extended attributes that mean the same on another host.
+//! Reads the extended attributes (xattrs) that are portable between hosts.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,40 +8,43 @@ use std::path::Path;
 use rustix::fs::{fgetxattr, flistxattr, lgetxattr, llistxattr};
 use rustix::io::Errno;
 
-/// The longest list of names, and the longest value (xattr(7)).
+/// Maximum size in bytes of an xattr name list or value (xattr(7)).
 const MOST: usize = 64 << 10;
 
-/// As long as most lists. The kernel takes memory for as much as it is asked for.
+/// Buffer size to try first. It fits most name lists, and the kernel allocates as much as the
+/// caller requests.
 const USUAL: usize = 256;
 
-/// Bytes that those of one file may take: as many as an archive can tell of it (an extended header that is unpacked
-/// has 1 MiB at the most). Some file systems keep thousands of the longest.
+/// Maximum total size in bytes of one file's xattrs, matching the tar reader's extended header
+/// limit. Some filesystems allow thousands of maximum-size values.
 const MOST_TOGETHER: usize = 1 << 20;
-/// What an archive says of one besides its name and value.
+/// Size in bytes of a pax record, excluding the xattr name and value.
 const OVERHEAD: usize = 32;
 
 const CAPABILITY: &[u8] = b"security.capability";
-/// Bytes of capabilities that count in somebody's user namespace alone. They name a user of this host, and any login can make
-/// them: they are left out (capabilities(7), "Namespaced file capabilities").
+/// Size in bytes of a namespaced file capability (capabilities(7), "Namespaced file capabilities").
+/// These are skipped because they contain a host UID and any local user can create them.
 const NAMESPACED: usize = 24;
 
-/// Whether an attribute belongs to the file and not to the host that it is on. Overlayfs's own would
-/// redirect directories of the layers below; labels and signatures are the host's policy; and file systems believe those
-/// that only the host's root can set (`trusted.SGI_ACL_FILE` is what XFS has on its disk).
+/// Returns whether an xattr is safe to copy between hosts.
+///
+/// Overlayfs xattrs are excluded because they could redirect lower-layer directories. Security
+/// labels and signatures are host policy. Filesystems trust `trusted.*` values: for example,
+/// `trusted.SGI_ACL_FILE` is raw XFS on-disk data.
 #[must_use]
 pub fn is_portable(name: &[u8]) -> bool {
     let portable = [&b"user."[..], b"system.posix_acl_"];
     let begins = |prefixes: &[&[u8]]| prefixes.iter().any(|prefix| name.starts_with(prefix));
-    // An archive ends a name with the first equals sign.
+    // In a pax record, the first `=` ends the key.
     let can_be_told = !name.contains(&0) && !name.contains(&b'=');
     can_be_told && !name.starts_with(b"user.overlay.") && (name == CAPABILITY || begins(&portable))
 }
 
-/// Reads files' attributes, one after another into the same memory.
+/// An xattr reader that reuses its buffers across files.
 pub struct Attributes {
     names: Vec<u8>,
     value: Vec<u8>,
-    /// Bytes that those of one file may take.
+    /// Maximum total size in bytes of one file's xattrs.
     room: usize,
 }
 
@@ -52,7 +55,7 @@ impl Default for Attributes {
 }
 
 impl Attributes {
-    /// With the memory for the longest.
+    /// Creates a reader with buffers large enough for any xattr.
     #[must_use]
     pub fn new() -> Self {
         Self::within(MOST_TOGETHER)
@@ -62,10 +65,12 @@ impl Attributes {
         Self { names: vec![0; MOST], value: vec![0; MOST], room }
     }
 
-    /// Those of an open file that are portable, by name.
+    /// Reads the portable xattrs of an open file, keyed by name.
     ///
     /// # Errors
-    /// They can't be read, or take more than 1 MiB together ([`io::ErrorKind::FileTooLarge`]).
+    ///
+    /// Fails if they cannot be read, or with [`io::ErrorKind::FileTooLarge`] if they exceed 1 MiB
+    /// in total.
     pub fn of(&mut self, file: impl AsFd) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
         let (mut found, mut left) = (BTreeMap::new(), self.room);
         let listed = match flistxattr(&file, &mut self.names[..USUAL]) {
@@ -83,12 +88,12 @@ impl Attributes {
                 Ok(length) => {
                     let rest = left.checked_sub(name.len() + length + OVERHEAD);
                     left = rest.ok_or_else(|| {
-                        let why = "its extended attributes take more than 1 MiB";
+                        let why = "extended attributes are larger than 1 MiB in total";
                         io::Error::new(io::ErrorKind::FileTooLarge, why)
                     })?;
                     found.insert(name.to_vec(), self.value[..length].to_vec());
                 }
-                // Gone since it was listed.
+                // The xattr was removed after it was listed.
                 Err(Errno::NODATA) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -96,8 +101,8 @@ impl Attributes {
         Ok(found)
     }
 
-    /// Whether a file has one that [`Self::of`] does not give as it is, and that is not the host's own: labels, and what
-    /// overlayfs notes. `is_opened`: it is of a kind that is asked at all.
+    /// Returns whether `path` has an xattr that [`Self::of`] would drop, ignoring security labels
+    /// and overlayfs metadata. `is_opened` is false for file types whose xattrs are never read.
     pub(crate) fn lose_some(&mut self, path: &Path, is_opened: bool) -> io::Result<bool> {
         let listed = match llistxattr(path, &mut self.names[..USUAL]) {
             Err(Errno::RANGE) => llistxattr(path, &mut self.names[..]),
@@ -129,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_lists_are_read_as_well() {
+    fn reads_long_name_lists() {
         let dir = tempfile::tempdir().unwrap();
         let file = std::fs::File::create(dir.path().join("file")).unwrap();
         for number in 0..10 {
@@ -140,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn those_of_a_file_are_bounded_together() {
+    fn limits_total_xattr_size() {
         let dir = tempfile::tempdir().unwrap();
         let file = std::fs::File::create(dir.path().join("file")).unwrap();
         for name in ["user.a", "user.b"] {
@@ -152,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_belongs_to_the_host_stays_there() {
+    fn host_specific_xattrs_are_not_portable() {
         for name in ["user.a", "security.capability", "system.posix_acl_access"] {
             assert!(is_portable(name.as_bytes()), "{name}");
         }

@@ -60,25 +60,25 @@ use solve::{builtin_args, solver};
 use source::context::Opened;
 use source::{context, git_workdir};
 
-/// What a Dockerfile is called unless somebody says a name.
+/// Default Dockerfile names, in lookup order.
 const USUAL: [&str; 3] = ["Dockerfile", "dockerfile", "Containerfile"];
-/// Folders of cache mounts and copies of contexts that nobody has used for so long go by themselves.
+/// Idle time after which cache mounts and synced contexts are removed.
 const AGE: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// Pulls, downloads and clones of one build at the same time.
+/// Maximum number of concurrent pulls, downloads and clones per build.
 const FETCHES: usize = 8;
-/// Bytes of the bases' configurations that checks look at.
+/// Maximum bytes of base image configs to load for lint checks.
 const CHECKED: usize = 4 << 20;
 
-/// What to build, of what.
+/// The inputs of a build.
 pub struct BuildRequest {
-    /// As it was asked for; its contexts are below.
+    /// The build options. Contexts are passed separately in `contexts`.
     pub spec: BuildSpec,
-    /// By name; the main one has none.
+    /// Build contexts by name. The main context has the empty name.
     pub contexts: BTreeMap<String, Context>,
-    /// For the registries of images.
+    /// Registry credentials.
     pub logins: Logins,
-    /// Sockets of ssh agents by their ids.
+    /// SSH agent sockets by ID.
     pub ssh: BTreeMap<String, HostSocket>,
 }
 
@@ -114,11 +114,13 @@ impl Builder {
         Ok(Self { store, shared: Arc::default() })
     }
 
-    /// Builds an image, and tells `progress` about it. Dropped, it stops at once.
+    /// Builds an image and sends updates to `progress`. Dropping the future cancels the build
+    /// immediately.
     ///
     /// # Errors
     ///
-    /// What is wrong with the Dockerfile, with its place; a step that has failed; what can't be reached or kept.
+    /// Fails if the Dockerfile is invalid, a step fails, an input cannot be fetched or the result
+    /// cannot be stored.
     pub async fn build(
         &self,
         runner: Arc<dyn Runner>,
@@ -134,7 +136,7 @@ impl Builder {
         let (contexts, images) = self.open_contexts(&spec, contexts, &reach, &report).await?;
         let (name, text) = script(&spec, &contexts[""])?;
         let file = Arc::new(aside(|| Dockerfile::parse(&name, &text))?);
-        // Folders are called so, too.
+        // Validate the platforms, because they are also used as directory names.
         let platforms = spec.platforms.iter().map(|one| one.to_string().parse());
         let platforms = platforms.collect::<Result<_, PlatformError>>();
         let mut platforms: Vec<Platform> =
@@ -146,7 +148,7 @@ impl Builder {
         let (_here, here) = watch::channel(());
         let (contexts, images) = (Arc::new(contexts), Arc::new(images));
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        // Also on a single core one step can work while another waits for the network.
+        // Even on a single core, one step can run while another waits for the network.
         let at_work = cores.max(2);
         let turns = Arc::new(Semaphore::new(at_work));
         let told = Arc::default();
@@ -197,7 +199,7 @@ impl Builder {
                 now: SystemTime::now(),
             });
             let solved = solver.solve(wanted).await;
-            // Also when another step has failed: what is done need not be done again.
+            // Cache the completed steps even if the build failed.
             solver.remember().await;
             if solved.is_err() {
                 report.cancel().await;
@@ -218,7 +220,7 @@ impl Builder {
         Ok(done)
     }
 
-    /// Opens all contexts; those that are images are found when somebody needs them.
+    /// Opens all build contexts. Image contexts are returned by name and resolved on first use.
     async fn open_contexts(
         &self,
         spec: &BuildSpec,
@@ -254,7 +256,7 @@ impl Builder {
         Ok((folders, images))
     }
 
-    /// What images say that are here already, for the checks.
+    /// Loads the configs of locally available base images for the lint checks.
     fn bases(&self, plan: &shoal_dockerfile::Plan) -> BTreeMap<usize, RunConfig> {
         let mut read = 0;
         let config = |number: &usize| {
@@ -274,7 +276,7 @@ impl Builder {
         plan.order.iter().filter_map(config).collect()
     }
 
-    /// Puts the result where it is wanted.
+    /// Exports the build result to the requested output.
     async fn put(
         &self,
         spec: &BuildSpec,
@@ -291,15 +293,15 @@ impl Builder {
             Kind::None => return Ok(BuildDone::default()),
             Kind::Image => {
                 let keep = move |store: &Arc<_>| output::keep(store, images, &names);
-                self.store.blocking("what was built", keep).await?
+                self.store.blocking("the build result", keep).await?
             }
             Kind::Oci | Kind::Docker => {
                 let write = move |store: &Arc<_>| output::archive(store, images, &names, output);
-                self.store.blocking("what was built", write).await?
+                self.store.blocking("the build result", write).await?
             }
             Kind::Files => {
                 self.store
-                    .blocking("what was built", move |store| {
+                    .blocking("the build result", move |store| {
                         let tree = |stage: &Arc<solver::Stage>| {
                             Ok((stage.platform.clone(), stage.files.tree(store)?))
                         };
@@ -319,11 +321,11 @@ impl Builder {
 }
 
 impl ImageStore {
-    /// What steps of builds have made, the one first that nobody has used for longest.
+    /// Lists cached build steps and cache directories, least recently used first.
     ///
     /// # Errors
     ///
-    /// When a folder can't be read.
+    /// Returns an error if a directory cannot be read.
     pub async fn build_cache(&self) -> Result<(Vec<CachedStep>, Vec<CachedFolder>), ImageError> {
         let list = self.blocking("the build cache", |store| {
             Ok((store.cached_steps(), store.cached_folders()?))
@@ -331,12 +333,12 @@ impl ImageStore {
         list.await
     }
 
-    /// Removes results of steps, and folders of cache mounts if `folders` is set. Returns their ids and the bytes that
-    /// the disk gets back. What is in use stays.
+    /// Removes cached build steps, and also cache mounts if `folders` is set. Entries in use are
+    /// kept. Returns the removed IDs and the number of bytes freed.
     ///
     /// # Errors
     ///
-    /// When a folder can't be read or moved away.
+    /// Returns an error if a directory cannot be read or moved.
     pub async fn prune_build_cache(
         &self,
         options: PruneSteps,
@@ -356,7 +358,7 @@ impl ImageStore {
     }
 }
 
-/// The Dockerfile's name and text: as they were given, or as the main context has them.
+/// Returns the name and contents of the Dockerfile, from the request or else from the main context.
 fn script(spec: &BuildSpec, main: &Opened) -> Result<(String, String), BuildError> {
     let named = Some(spec.dockerfile_name.as_str());
     let named = named.filter(|name| !name.is_empty() && !main.is_script);
@@ -371,7 +373,7 @@ fn script(spec: &BuildSpec, main: &Opened) -> Result<(String, String), BuildErro
             return Ok(((*name).to_owned(), text));
         }
     }
-    let why = "there is no such file in the context; name another with -f";
+    let why = "no such file in the context; use -f to specify another Dockerfile";
     Err(BuildError::Context(format!("{}: {why}", names[0])))
 }
 

@@ -1,4 +1,4 @@
-//! What the store answers when it can't do what it was asked for.
+//! The image store's error type.
 
 pub(crate) mod load;
 
@@ -38,8 +38,8 @@ pub enum IndexError {
     MissingImage(Digest),
 }
 
-/// Why something about images did not work. Cheap to clone: tasks that wait for the same pull get
-/// the same error.
+/// An error from an image operation. It is cheap to clone so that all tasks waiting for the same
+/// pull can receive it.
 #[derive(Debug, Clone, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum ImageError {
@@ -47,93 +47,98 @@ pub enum ImageError {
     Reference(#[from] ReferenceError),
     #[error(transparent)]
     Registry(#[from] RegistryError),
-    #[error("no other node in reach has it, and {0}")]
+    #[error("not available from any reachable node, and {0}")]
     Nowhere(RegistryError),
-    #[error("the {what} of image {image} can't be used: {source}")]
+    #[error("invalid {what} of image {image}: {source}")]
     Manifest { image: String, what: &'static str, source: ManifestError },
     #[error(
-        "image {image} ({digest}) is not taken: none of the keys has signed it that this node's settings name for its repository; \
-         sign it with \"cosign sign --key\", or change [signatures]"
+        "image {image} ({digest}) is not signed by any key that this node trusts for its \
+         repository; sign it with \"cosign sign --key\", or change the [signatures] settings"
     )]
     Unsigned { image: String, digest: Digest },
-    #[error("image {image} needs a signature, which no other node in reach has, and {source}")]
+    #[error("image {image} needs a signature that is not available from any reachable node, and \
+         {source}")]
     NoSignature { image: String, source: Box<RegistryError> },
     #[error(
-        "image {image} has no variant for {wanted}; there are: {}",
+        "image {image} has no variant for {wanted}; available platforms: {}",
         list(.available)
     )]
     NoPlatform { image: String, wanted: Platform, available: Vec<Platform> },
-    #[error("image {image} is here for {own} and not for {wanted}, and can't be pulled: {source}")]
+    #[error("local image {image} is for {own}, not {wanted}, and pulling it failed: {source}")]
     OtherPlatform { image: String, own: String, wanted: String, source: Box<Self> },
-    #[error("layer {digest} of image {image} is not taken: {source}")]
+    #[error("cannot unpack layer {digest} of image {image}: {source}")]
     Layer { image: String, digest: Digest, source: LayerError },
-    #[error("the archive can't be imported as {image}: {source}")]
+    #[error("cannot import the archive as {image}: {source}")]
     Import { image: String, source: LayerError },
-    #[error("reading the archive to import as {image} failed: {source}")]
+    #[error("cannot read the archive to import as {image}: {source}")]
     ImportRead { image: String, source: Arc<io::Error> },
     #[error("a new image needs a tag and not a digest: {0}")]
     NewName(Reference),
     #[error(transparent)]
     Instruction(#[from] shoal_dockerfile::ChangeError),
-    #[error("the container's files can't be an image: {0}")]
+    #[error("cannot pack the container's files into a layer: {0}")]
     Pack(#[from] PackError),
-    #[error("the new layer is not taken: {source}")]
+    #[error("cannot store the new layer: {source}")]
     Commit { source: LayerError },
-    #[error("the archive can't be loaded: {0}")]
+    #[error("cannot load the archive: {0}")]
     Load(#[from] LoadError),
-    #[error("reading the archive to load failed: {0}")]
+    #[error("cannot read the archive to load: {0}")]
     LoadRead(Arc<io::Error>),
-    #[error("the archive can't be written: {0}")]
+    #[error("cannot write the archive: {0}")]
     Save(Arc<io::Error>),
-    #[error("the port {0:?} to expose is not PORT[/tcp|udp|sctp], such as 8080/tcp")]
+    #[error("invalid exposed port {0:?}: expected PORT[/tcp|udp|sctp], such as 8080/tcp")]
     Port(String),
-    #[error("the environment entry {0:?} is not NAME=VALUE")]
+    #[error("invalid environment entry {0:?}: expected NAME=VALUE")]
     Environment(String),
     #[error(
-        "no space left for images on the disk of {path}, whose last 5 %, 512 MiB at most, stay free for everything else; what was written for this is removed again: free some space and try again"
+        "no space left for images on the disk of {path} (5%, up to 512 MiB, is reserved for \
+         other data); partial data was removed; free some space and try again"
     )]
     DiskFull { path: PathBuf },
-    #[error("can't {action} {path}: {source}")]
+    #[error("cannot {action} {path}: {source}")]
     Io { action: &'static str, path: PathBuf, source: Arc<io::Error> },
-    #[error("the image index {path} can't be used: {reason}; move it away to start with no images")]
+    #[error("cannot load the image index {path}: {reason}; move it away to start with no images")]
     Index {
         path: PathBuf,
         #[source]
         reason: IndexError,
     },
     #[error(
-        "{path} is damaged, and an image or a container needs it; move it away to lose that layer alone, and pull its image again"
+        "layer {path} is damaged and is needed by an image or container; move it away to discard \
+         only that layer, then pull its image again"
     )]
     Damaged { path: PathBuf },
     #[error(
-        "no manager is in reach to say which images services need, so none was removed; \"ctl rmi\" removes single ones"
+        "no images were removed: cannot reach a manager to check which images services need; use \
+         \"ctl rmi\" to remove individual images"
     )]
     NoManager,
-    #[error("there is no image {0} on this node; pull or import it first")]
+    #[error("image {0} not found on this node; pull or import it first")]
     NotHere(String),
-    #[error("the image id {prefix} is ambiguous: {}; give more digits", list(.candidates))]
+    #[error("image ID {prefix} is ambiguous: {}; use a longer prefix", list(.candidates))]
     Ambiguous { prefix: String, candidates: Vec<String> },
-    #[error("image {image} is used by {}; remove what uses it first, or force its removal", list(.users))]
+    #[error("image {image} is used by {}; remove those containers first, or force its removal", list(.users))]
     InUse { image: String, users: Vec<String> },
     #[error("image {image} has several names: {}; remove them one by one, or force its removal", list(.names))]
     SeveralNames { image: String, names: Vec<String> },
     #[error("the content of {content} is no longer on this node; pull its image again")]
     ContentGone { content: Digest },
     #[error(
-        "{0:?} can't name a snapshot: want 1 to 128 letters, digits, dots, dashes and underscores, a letter or digit first"
+        "invalid snapshot name {0:?}: expected 1 to 128 letters, digits, dots, dashes and \
+         underscores, starting with a letter or digit"
     )]
     SnapshotName(String),
-    #[error("{0} names an image by its digest; a registry is given a tag, such as NAME:1.0")]
+    #[error("cannot push {0} by digest; use a tag, such as NAME:1.0")]
     PushDigest(Reference),
-    #[error("there is no snapshot {0}")]
+    #[error("snapshot {0} not found")]
     NoSnapshot(String),
-    #[error("snapshot {id} exists and stands on other layers; remove it first")]
+    #[error("snapshot {id} already exists with different parent layers; remove it first")]
     SnapshotTaken { id: String },
-    #[error("the work on image {0} ended unexpectedly; try again")]
+    #[error("image operation on {0} was interrupted unexpectedly; try again")]
     Interrupted(String),
 }
 
-/// Things that are named in a message; further ones are counted.
+/// Maximum number of items to list in a message. The rest are only counted.
 const LISTED: usize = 20;
 
 fn list<T: ToString>(items: &[T]) -> String {
@@ -148,13 +153,13 @@ fn list<T: ToString>(items: &[T]) -> String {
     shown.join(", ")
 }
 
-/// Is a full disk, or a full quota, to blame?
+/// Returns whether the error is caused by a full disk or an exceeded quota.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 impl ImageError {
-    /// Wraps what a system call on the store's own files said.
+    /// Wraps an I/O error on the store's files. Out-of-space errors become [`Self::DiskFull`].
     pub(crate) fn io(action: &'static str, path: &Path, source: io::Error) -> Self {
         let path = path.to_owned();
         if is_full(&source) {

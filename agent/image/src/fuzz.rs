@@ -1,4 +1,4 @@
-//! Documents and names that are made to break what reads them (see `shoal_fuzz`).
+//! Fuzz tests for the manifest, config and reference parsers (see `shoal_fuzz`).
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use shoal_fuzz::{Random, Target, fuzz};
 use crate::oci::manifest;
 use crate::{Digest, Platform, Reference};
 
-/// A hundred thousand values, and the document itself.
+/// Memory limit in bytes, enough for the document and 100,000 parsed values.
 const MEMORY: usize = 48 << 20;
 
 const WORDS: &[&[u8]] = &[
@@ -63,7 +63,7 @@ fn fuzz_documents() {
     });
 }
 
-/// What is taken for a name comes back as it was, and can't be a path that leads elsewhere.
+/// Accepted names must round-trip and must not allow path traversal.
 #[test]
 fn fuzz_names() {
     fuzz(&target(shoal_fuzz::test!("fuzz_names"), "names"), |bytes| {

@@ -1,8 +1,7 @@
-//! Layers: from a stream of compressed bytes to a verified directory.
+//! Converts compressed layer streams into verified directories, and directories into archives.
 //!
-//! [`unpack`] hashes, keeps, decompresses and unpacks while the bytes come in. It touches only the
-//! directory and the file that it is given; whoever calls it makes the result visible, and only
-//! when it returned without an error.
+//! [`unpack`] hashes, stores, decompresses and extracts data as it arrives. It writes only to the
+//! directory and file it is given. The caller publishes the result, and must do so only on success.
 
 mod attributes;
 mod decompress;
@@ -39,42 +38,43 @@ pub(crate) use unpack::{Expected, Unpacked, unpack};
 
 use crate::oci::digest::Digest;
 
-/// Why a layer was not taken.
+/// An error while verifying or unpacking a layer.
 #[derive(Debug, Clone, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum LayerError {
     #[error(
-        "its content does not match its digest: want {want}, got {got}; the registry or something on the way to it serves damaged data"
+        "content does not match its digest: expected {want}, got {got}; the registry or a proxy \
+         is serving damaged data"
     )]
     Digest { want: Digest, got: Digest },
-    #[error("its content is longer than the {want} bytes that the manifest says")]
+    #[error("content is longer than the {want} bytes declared in the manifest")]
     TooLong { want: u64 },
-    #[error("its content ends after {got} of {want} bytes")]
+    #[error("content ends after {got} of {want} bytes")]
     TooShort { want: u64, got: u64 },
     #[error(
-        "its unpacked content does not match the image's configuration: want {want}, got {got}"
+        "unpacked content does not match the image's configuration: expected {want}, got {got}"
     )]
     DiffId { want: Digest, got: Digest },
-    #[error("it is compressed with {0}, which is not supported; use gzip or zstd")]
+    #[error("{0} compression is not supported; use gzip or zstd")]
     Compression(&'static str),
-    #[error("it can't be unpacked: {0}")]
+    #[error("cannot decompress: {0}")]
     Packed(#[source] Arc<io::Error>),
-    #[error("its {compression} data is damaged: {source}")]
+    #[error("{compression} data is damaged: {source}")]
     Decode { compression: Compression, source: Arc<io::Error> },
     #[error(
-        "{packed} bytes of it unpack to more than {total}: that is made to fill a disk, not to hold files"
+        "possible decompression bomb: {packed} bytes expand to more than {total} bytes"
     )]
     Growth { packed: u64, total: u64 },
     #[error(transparent)]
     Extract(#[from] ExtractError),
-    #[error("its content can't be kept: {0}")]
+    #[error("cannot store the layer blob: {0}")]
     Keep(#[source] Arc<io::Error>),
     #[error("the transfer was stopped")]
     Stopped,
 }
 
 impl LayerError {
-    /// The system call that failed on this host, if that's what it was.
+    /// Returns the underlying error if local I/O caused the failure.
     pub(crate) fn local(&self) -> Option<&io::Error> {
         match self {
             Self::Extract(ExtractError::Io { source, .. }) | Self::Keep(source) => Some(source),

@@ -1,38 +1,39 @@
-//! Images: names, the registry client, the content store, layers and containers' snapshots.
+//! Container images: references, the registry client, the content store, layers and container
+//! snapshots.
 //!
-//! [`ImageStore`] owns one folder and everything in it:
+//! [`ImageStore`] owns one directory with this layout:
 //!
 //! ```text
-//! index.json               names and images; replaced atomically, the only truth about what is here
-//! blobs/sha256/HEX         manifests, indexes, configurations, compressed layers: by digest
-//! layers/N/layer.json      which layer it is (diff id), how large, and which blob holds its archive
-//! layers/N/pulled          it came with a pull that may not have ended
-//! layers/N/fs/             its files, in overlayfs's form; shared by all images that have it
-//! build/steps/KEY          what steps of builds have made, by what went into them
-//! build/mounts/ID/N/       folders that commands of builds find again
-//! snapshots/ID/upper,work  a container's writable layer
-//! snapshots/ID/image,layers  links that say what it stands on
-//! empty/                   the lowest layer of an image that has none
-//! registry/sha256/HEX       what the cluster's registry has here
-//! tmp/N/                   work under way
-//! trash/N                  on its way out
+//! index.json                 names and images; the source of truth, replaced atomically
+//! blobs/sha256/HEX           manifests, indexes, configs and compressed layers
+//! layers/N/layer.json        the layer's diff ID, size and blob digest
+//! layers/N/pulled            marks a layer from a pull that may be incomplete
+//! layers/N/fs/               the layer's files in overlayfs format, shared between images
+//! build/steps/KEY            build step results by cache key
+//! build/mounts/ID/N/         build cache mounts
+//! snapshots/ID/upper,work    a container's writable layer
+//! snapshots/ID/image,layers  symlinks that record its image and parent layers
+//! empty/                     the lower directory for images without layers
+//! registry/sha256/HEX        this node's blobs of the cluster registry
+//! tmp/N/                     staging directories
+//! trash/N                    data awaiting deletion
 //! ```
 //!
-//! What always holds:
+//! Invariants:
 //!
-//! - Nothing unverified is visible: blobs and layers are made in `tmp`, checked against their
-//!   digests and renamed. What the index names has been written to the disk before it. Other nodes alone
-//!   are given blobs while they come, and check them as well.
-//! - An unpacked layer and its archive stay and go together: a layer that is known is not pulled again, and
-//!   whatever is here can be passed on. That of a layer which was made here is packed for whoever wants it, from files that
-//!   nobody changes, until a registry has had it compressed.
-//! - Layers have short numbers instead of digests for names, because mount(2) takes one page of
-//!   options and an image may have 127 layers.
-//! - Interrupted work leaves nothing but whole layers, which wait an hour for the next pull: `tmp` is emptied by whoever
-//!   stops, else at the next opening.
-//! - Deleting is a rename into `trash`; a thread of its own does the rest.
+//! - Unverified data is never visible. Blobs and layers are staged in `tmp`, verified and then
+//!   renamed, and reach the disk before the index refers to them. Only peers see in-flight blobs,
+//!   and they verify them too.
+//! - A layer and its blob are kept and removed together, so no layer is pulled twice and every
+//!   layer can be served. A locally built layer is packed on demand from its immutable files until
+//!   a push compresses it.
+//! - Layer directories have short numeric names, because mount(2) options are limited to one page
+//!   and an image can have 127 layers.
+//! - Interrupted work leaves only complete layers, which are kept for an hour for the next pull.
+//!   `tmp` is cleaned on cancellation, or else when the store is next opened.
+//! - Deletion renames into `trash`, which a background thread empties.
 //!
-//! One process at a time may open a folder; whoever opens it sees to that.
+//! The caller must ensure that only one process opens the directory at a time.
 
 mod archive;
 pub mod build;

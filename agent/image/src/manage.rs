@@ -1,4 +1,4 @@
-//! What people do with images that are here: name them, look into them, clean up.
+//! Operations on local images: tag, inspect and prune.
 
 pub(crate) mod evict;
 pub(crate) mod registry_blobs;
@@ -15,60 +15,60 @@ use crate::oci::reference::Reference;
 use crate::store::peer_client::Removal;
 use crate::store::{ImageStore, Index, Inner, Removed};
 
-const PRUNE: &str = "to prune";
+const PRUNE: &str = "the images to prune";
 
-/// All that is known of an image.
+/// Detailed information about an image.
 #[derive(Debug, Clone)]
 pub struct Details {
-    /// As the rest of the node sees it.
+    /// The parsed image.
     pub image: Image,
-    /// Its configuration as it came, with what the OCI's types leave out.
+    /// The original config JSON, including fields that the OCI types omit.
     pub config: String,
-    /// Lowest first.
+    /// The layers, lowest first.
     pub layers: Vec<LayerDetails>,
 }
 
 /// A layer of an image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LayerDetails {
-    /// Digest of its archive.
+    /// The digest of the uncompressed layer archive.
     pub diff_id: Digest,
-    /// Bytes that its files hold.
+    /// The total file size in bytes.
     pub size: u64,
-    /// Bytes that the disk has of it, with the archive that it came as.
+    /// The disk usage in bytes, including the layer's blob.
     pub on_disk: u64,
 }
 
-/// Which images nobody needs.
+/// Filters that select the unused images to prune.
 #[derive(Debug, Clone, Default)]
 pub struct PruneOptions {
-    /// Also those that have a tag.
+    /// Also prune tagged images.
     pub all: bool,
-    /// Only those that were made before.
+    /// Only prune images created before this time.
     pub until: Option<SystemTime>,
-    /// Only those that have all of these labels: `NAME` or `NAME=VALUE`.
+    /// Only prune images that have all of these labels, given as `NAME` or `NAME=VALUE`.
     pub labels: Vec<String>,
-    /// Only those that have none of these.
+    /// Only prune images that have none of these labels.
     pub without_labels: Vec<String>,
 }
 
-/// What a clean-up has done.
+/// The result of pruning or evicting images.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Pruned {
-    /// Names and images that are gone.
+    /// The removed tags and images.
     pub removed: Removed,
-    /// Bytes that the disk gets back.
+    /// The disk space reclaimed, in bytes.
     pub freed: u64,
-    /// Images that stay because services need them from here.
+    /// Images that were kept because services need this node's copy.
     pub needed: Vec<Digest>,
 }
 
 impl ImageStore {
-    /// Gives an image another name, which is taken from whatever image had it.
+    /// Tags an image. If another image has the tag, it is moved.
     ///
     /// # Errors
     ///
-    /// When there is no such image, or the new name has a digest.
+    /// Fails if the image does not exist or `name` contains a digest.
     pub async fn tag(&self, image: &str, name: &Reference) -> Result<(), ImageError> {
         if name.digest().is_some() {
             return Err(ImageError::NewName(name.clone()));
@@ -85,11 +85,11 @@ impl ImageStore {
         .await
     }
 
-    /// All about the image that a name means; nothing when there is none.
+    /// Returns details of the image `name`, or `None` if it does not exist.
     ///
     /// # Errors
     ///
-    /// As of [`Self::resolve`].
+    /// Fails in the same cases as [`Self::resolve`].
     pub async fn details(&self, name: &str) -> Result<Option<Details>, ImageError> {
         let wanted = name.to_owned();
         self.blocking(name, move |store| {
@@ -107,12 +107,12 @@ impl ImageStore {
         .await
     }
 
-    /// Removes images that no snapshot is of: those without a tag, or all. Those stay that a service needs, as it is or to
-    /// go back to, and that too few other nodes have.
+    /// Removes images that no container uses, by default only untagged images. An image is kept if
+    /// a service needs it, including for rollback, and too few other nodes have it.
     ///
     /// # Errors
     ///
-    /// When nobody is in reach who knows what services need, or the index can't be written.
+    /// Fails if no manager is reachable or the index cannot be written.
     pub async fn prune(&self, options: PruneOptions) -> Result<Pruned, ImageError> {
         let options = Arc::new(options);
         let wanted = Arc::clone(&options);
@@ -137,11 +137,11 @@ impl ImageStore {
 }
 
 impl ImageStore {
-    /// The images that have all of these labels: `NAME` or `NAME=VALUE`.
+    /// Lists the images that have all of `labels`, given as `NAME` or `NAME=VALUE`.
     ///
     /// # Errors
     ///
-    /// When the configuration of one can't be read.
+    /// Fails if an image config cannot be read.
     pub async fn labelled(&self, labels: Vec<String>) -> Result<Vec<ImageSummary>, ImageError> {
         self.blocking("", move |inner| {
             let options = PruneOptions { labels, ..PruneOptions::default() };
@@ -160,9 +160,9 @@ impl ImageStore {
 }
 
 impl Inner {
-    /// Images that may go as far as this node knows.
+    /// Returns the images that can be pruned according to local state.
     fn unused(&self, options: &PruneOptions) -> Result<Vec<Digest>, ImageError> {
-        // None of them goes while their configurations are read.
+        // Hold the catalog so that no image is removed while its config is read.
         self.catalog.hold(|index| {
             let mut unused = Vec::new();
             for id in index.images.keys().filter(|id| self.is_unused(index, id, options)) {
@@ -186,7 +186,8 @@ impl Inner {
         let (taken, freed) = self.freeing(|index| {
             let mut taken = Vec::new();
             for id in ids {
-                // Somebody may have begun to use it, or named it, since it was looked at.
+                // Check again, because the image may have been used or tagged since it was
+                // selected.
                 if self.is_unused(index, &id, options) {
                     let removed = index.take(&id);
                     taken.push((id, removed));

@@ -1,12 +1,12 @@
-//! Other nodes as a source of images: they are asked before mirrors and registries.
+//! Peer-to-peer image distribution. Other nodes are tried before mirrors and registries.
 //!
-//! Nothing that they say or send is believed. What comes from them is checked as what a registry sends, and one that
-//! stalls or lies costs a bounded time, after which others are asked.
+//! Peers are untrusted. Their data is verified like a registry's, and a peer that stalls or sends
+//! bad data causes only a bounded delay before the next source is tried.
 
 mod blob_search;
 pub(crate) mod upload;
 
 pub(crate) use blob_search::Search;
 
-/// Bytes that a node asks another for at once, and the most that one gives.
+/// Maximum number of bytes in one peer request or response.
 pub(crate) const PART: u64 = 1 << 20;

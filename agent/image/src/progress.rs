@@ -1,8 +1,7 @@
-//! What a pull tells whoever waits for it.
+//! Progress reporting for pulls and pushes.
 //!
-//! Numbers are kept in [`Counter`]s that the transfers add to; each waiter looks at them now and
-//! then and is told what has changed. A slow waiter holds nothing up, and one that joins a pull
-//! under way sees all of it.
+//! Transfers update [`Counter`]s, and each waiter polls them for changes. A slow waiter therefore
+//! never blocks a transfer, and a waiter that joins late still sees the full state.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
@@ -11,52 +10,52 @@ use std::time::Duration;
 
 use crate::oci::digest::Digest;
 
-/// How often a waiter hears of progress.
+/// Interval between progress updates.
 const TELL: Duration = Duration::from_millis(100);
 
-/// A step of a pull, or of a push.
+/// A progress event of a pull or push.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PullEvent {
-    /// The name is resolved: the digest that a registry knows it by.
+    /// The reference was resolved to this manifest or index digest.
     Resolved(Digest),
-    /// A layer has got on.
+    /// A layer's progress changed.
     Layer(LayerProgress),
 }
 
-/// How far a layer is.
+/// The transfer progress of one layer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LayerProgress {
-    /// The layer's digest in the manifest; of a push that of its archive before it is compressed, as in Docker.
+    /// The layer's digest in the manifest. For a push it is the diff ID, as in Docker.
     pub digest: Digest,
-    /// What is going on with it.
+    /// The current state of the transfer.
     pub state: LayerState,
-    /// Bytes of it that have come or gone, or have been compressed.
+    /// The number of bytes transferred or compressed so far.
     pub current: u64,
-    /// Bytes that there are, compressed unless it is being compressed.
+    /// The compressed size in bytes, or the uncompressed size while the layer is being compressed.
     pub total: u64,
 }
 
-/// What is going on with a layer.
+/// The state of a layer transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum LayerState {
-    /// Others are downloaded first.
+    /// Queued behind other layers.
     Waiting,
-    /// Downloaded, checked and unpacked at the same time.
+    /// Being downloaded, verified and unpacked.
     Downloading,
-    /// Was here already.
+    /// Already present at the destination.
     Exists,
-    /// Came, was checked and is unpacked; or was sent.
+    /// The transfer is complete.
     Done,
-    /// Sent to a registry.
+    /// Being uploaded to a registry.
     Uploading,
-    /// The registry has it in another repository.
+    /// Mounted from another repository of the registry.
     Mounted,
-    /// Compressed, to be sent then.
+    /// Being compressed for upload.
     Packing,
 }
 
-/// A layer's numbers while they change.
+/// The live state and byte count of a layer transfer.
 #[derive(Debug, Default)]
 pub(crate) struct Counter {
     state: AtomicU8,
@@ -72,7 +71,7 @@ impl Counter {
         self.state.store(state as u8, Ordering::Relaxed);
     }
 
-    /// A transfer goes on from there.
+    /// Resets the byte count to the offset at which the transfer resumes.
     pub(crate) fn rewind(&self, to: u64) {
         self.current.store(to, Ordering::Relaxed);
     }
@@ -95,7 +94,8 @@ impl Counter {
     }
 }
 
-/// A layer that a pull needs. The counter is replaced when another pull already transfers it.
+/// The progress of one layer within a pull. If another pull is already fetching the layer, its
+/// counter is shared.
 #[derive(Debug)]
 pub(crate) struct Row {
     digest: Digest,
@@ -108,7 +108,7 @@ impl Row {
         Self { digest, total: total.into(), counter: std::sync::Mutex::default() }
     }
 
-    /// Compressed bytes, or those that are to be compressed.
+    /// Returns the total number of bytes to transfer or compress.
     pub(crate) fn total(&self) -> u64 {
         self.total.load(Ordering::Relaxed)
     }
@@ -130,14 +130,14 @@ impl Row {
     }
 }
 
-/// All of one pull.
+/// The shared progress state of one pull or push.
 #[derive(Debug, Default)]
 pub(crate) struct Board {
     pub(crate) resolved: OnceLock<Digest>,
     pub(crate) rows: OnceLock<Vec<Row>>,
 }
 
-/// What one waiter has been told.
+/// The progress already reported to one waiter.
 #[derive(Default)]
 struct Seen {
     resolved: bool,
@@ -145,7 +145,7 @@ struct Seen {
 }
 
 impl Board {
-    /// Tells a waiter what is new to it.
+    /// Emits an event for everything that changed since `seen`.
     fn tell(&self, seen: &mut Seen, mut tell: impl FnMut(PullEvent)) {
         if let Some(digest) = self.resolved.get().filter(|_| !seen.resolved) {
             seen.resolved = true;
@@ -166,7 +166,7 @@ impl Board {
     }
 }
 
-/// Waits for work, and tells of it meanwhile.
+/// Awaits `work` while reporting its progress periodically.
 pub(crate) async fn follow<T>(
     board: &Board,
     work: impl Future<Output = T>,
@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_waiter_hears_every_state_it_has_not_heard_and_no_more() {
+    fn each_waiter_receives_each_change_once() {
         let board = Board::default();
         let (mut early, mut late) = (Seen::default(), Seen::default());
         let hear = |seen: &mut Seen| {

@@ -1,8 +1,7 @@
-//! The client side of registries (OCI distribution-spec, "Pull" and "Push").
+//! The registry client (OCI distribution-spec, "Pull" and "Push").
 //!
-//! A [`Session`] is one repository of one registry, reached and with its authentication known.
-//! Whatever it hands out as a document has been checked against its digest; a blob's bytes are
-//! checked by whoever reads them.
+//! A [`Session`] is an authenticated connection to one repository. It verifies manifests and
+//! configs against their digests. Streamed blobs must be verified by the caller.
 
 mod auth;
 mod backoff;

@@ -1,9 +1,10 @@
-//! Signatures of images, as cosign makes them with a key, and which repositories' images need one.
+//! Verifies key-based cosign signatures and determines which images need them.
 //!
-//! A signature lies beside its image in the registry, in one of two forms. The older is a tag, `sha256-HEX.sig`,
-//! whose layers say what they sign, each with its signature as an annotation (cosign, specs/SIGNATURE_SPEC.md). The newer is a
-//! sigstore bundle that refers to the image (sigstore, protobuf-specs), with an in-toto statement in a DSSE
-//! envelope. Signatures without a key, by an identity, are not looked at.
+//! Signatures are stored in the image's repository in one of two formats. The legacy format is a
+//! `sha256-HEX.sig` tag whose layers are the signed payloads, with signatures in annotations
+//! (cosign, specs/SIGNATURE_SPEC.md). The newer format is a Sigstore bundle that refers to the
+//! image and holds an in-toto statement in a DSSE envelope (sigstore, protobuf-specs). Keyless
+//! signatures are not supported.
 
 mod proof;
 
@@ -27,15 +28,16 @@ pub(crate) use proof::Signed;
 const SIGNATURE: &str = "dev.cosignproject.cosign/signature";
 const BUNDLE: &str = "application/vnd.dev.sigstore.bundle";
 const STATEMENT: &str = "application/vnd.in-toto+json";
-/// What says that an image is signed: other statements with the same key may say how many faults it has.
+/// The predicate type of an image signature. Other attestations by the same key, such as
+/// vulnerability reports, do not count.
 const IS_SIGNED: &str = "https://sigstore.dev/cosign/sign/v1";
-/// Signatures of an image that are looked at: anybody who may push can add some.
+/// Maximum number of signatures to examine. Any user with push access can add more.
 const MOST: usize = 32;
-/// Bytes of one.
+/// Maximum size of a signature in bytes.
 const LONGEST: u64 = 64 << 10;
 
-/// Looks for a signature by one of the keys of any of the manifests, which an image is known by: at nodes that have the
-/// image, and then beside it in its registry.
+/// Verifies that one of `keys` has signed one of the image's `manifests`. Looks for signatures on
+/// peers first, then in the registry.
 pub(crate) async fn check(
     store: &Inner,
     sources: &Sources,
@@ -92,7 +94,7 @@ struct Layer {
     annotations: BTreeMap<String, String>,
 }
 
-/// What belongs to a manifest; nothing when it is not there or can't be read.
+/// Fetches a manifest and returns its descriptors, or an empty list if it is missing or malformed.
 async fn parts(
     sources: &Sources,
     version: Result<&str, &Digest>,
@@ -134,7 +136,8 @@ async fn referred(
 ) -> Result<Option<Proof>, RegistryError> {
     let referrers = match sources.referrers(manifest).await? {
         Some(index) => read(&index),
-        // Without the API for it there is a tag (distribution-spec 1.1, "Referrers Tag Schema").
+        // Fall back to the tag if there is no referrers API (distribution-spec 1.1, "Referrers Tag
+        // Schema").
         None => parts(sources, Ok(&manifest.as_str().replace(':', "-"))).await?,
     };
     for referrer in referrers {
@@ -151,7 +154,7 @@ async fn referred(
     Ok(None)
 }
 
-/// Whether what is signed names a manifest (containers, "Simple Signing").
+/// Returns whether a signed payload refers to `manifest` (containers, "Simple Signing").
 fn is_about(signed: &[u8], manifest: &Digest) -> bool {
     let signed: serde_json::Value = json::read(signed).unwrap_or_default();
     signed["critical"]["image"]["docker-manifest-digest"] == manifest.as_str()
@@ -191,7 +194,7 @@ struct Subject {
 fn is_bundle(bundle: &[u8], manifest: &Digest, keys: &[PublicKey]) -> bool {
     let Ok(Bundle { dsse_envelope: envelope }) = json::read(bundle) else { return false };
     let Ok(payload) = BASE64.decode(&envelope.payload) else { return false };
-    // What is signed of an envelope (DSSE, protocol.md, "PAE").
+    // The signature covers the pre-authentication encoding (DSSE, protocol.md, "PAE").
     let kind = &envelope.payload_type;
     let head = format!("DSSEv1 {} {kind} {} ", kind.len(), payload.len());
     let signed = [head.as_bytes(), &payload].concat();

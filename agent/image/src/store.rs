@@ -1,7 +1,7 @@
-//! The store: what is on this node, and the operations on it.
+//! The node's image store and its core operations.
 //!
-//! Two locks, always in this order: the catalog's writer, then the content's state. Neither is
-//! held over an `.await`; whatever touches the disk runs on a blocking thread.
+//! Lock order: the catalog writer, then the content state. Neither lock is held across `.await`,
+//! and disk I/O runs on blocking threads.
 
 pub(crate) mod assemble;
 mod background_delete;
@@ -66,14 +66,14 @@ use layout::Layout;
 use peer_client::{Peers, Removal};
 use peer_denylist::Shunned;
 
-/// Pulls under way, by reference, platform and logins; each ends with an image's id.
+/// In-flight pulls by reference, platform and credentials. Each resolves to an image ID.
 type Pulls = Flights<(String, Platform, Logins), Result<Digest, ImageError>, Board>;
 
-/// Layers under way, by registry, diff id and blob; each ends with the layer in the store. Any registry can name another's
-/// layer, and take for ever to send it.
+/// In-flight layer downloads by registry, diff ID and blob. The registry is part of the key so that
+/// a malicious registry cannot stall a layer that another registry also serves.
 type Layers = Flights<(String, Digest, Digest), Result<(), IntakeError>, Counter>;
 
-/// The images of one node. Cheap to clone; all clones are one store.
+/// The image store of a node. Clones are cheap and share the same store.
 #[derive(Clone)]
 pub struct ImageStore {
     pub(crate) inner: Arc<Inner>,
@@ -82,29 +82,29 @@ pub struct ImageStore {
 pub(crate) struct Inner {
     pub(crate) content: Content,
     pub(crate) catalog: Catalog,
-    /// Held by who has the disk catch up with the catalog; the others wait without a thread.
+    /// Serializes catalog flushes, so that waiters do not occupy blocking threads.
     settling: Arc<tokio::sync::Mutex<()>>,
     pub(crate) registries: Arc<Registries>,
     pub(crate) downloads: Semaphore,
-    /// One at a time makes room.
+    /// Serializes evictions.
     pub(crate) evictions: tokio::sync::Mutex<()>,
     pub(crate) pulls: Pulls,
     pub(crate) layers: Layers,
-    /// Layers that are being packed for others.
+    /// Layers that are being packed for peers.
     pub(crate) packs: Flights<Digest, Result<bool, ImageError>, ()>,
     steps: Steps,
     caches: Caches,
-    /// Once they are known.
+    /// The interface to other nodes, once it has been set.
     pub(crate) peers: OnceLock<Arc<dyn Peers>>,
     pub(crate) shunned: Shunned,
 }
 
 impl ImageStore {
-    /// Opens a store's folder, or makes it, and removes what interrupted work has left there.
+    /// Opens or creates the store in `root` and removes the leftovers of interrupted operations.
     ///
     /// # Errors
     ///
-    /// When the folder can't be made or read, or its index is damaged.
+    /// Fails if the directory cannot be created or read, or if the index is corrupt.
     pub async fn open(root: &Path, registries: RegistryConfig) -> Result<Self, ImageError> {
         let layout = Layout::new(root);
         let work = move || {
@@ -116,7 +116,7 @@ impl ImageStore {
                 index.retain(|id, record| {
                     let has_all = content.has_all(id, record);
                     if !has_all {
-                        tracing::error!(%id, "a part of the image is gone; pull it again");
+                        tracing::error!(%id, "image content is missing; pull it again");
                     }
                     has_all
                 });
@@ -147,21 +147,22 @@ impl ImageStore {
         opened.unwrap_or_else(|_| Err(ImageError::Interrupted(root.display().to_string())))
     }
 
-    /// From now on other nodes are asked for what is not here. Only the first ones count.
+    /// Enables fetching from other nodes. Only the first call has an effect.
     pub fn set_peers(&self, peers: Arc<dyn Peers>) {
         let _ = self.inner.peers.set(peers);
     }
 
-    /// From now on registries point to no address of which that says that it is a container's. Only the first one counts.
+    /// Sets the predicate for container addresses that registries may not redirect to. Only the
+    /// first call has an effect.
     pub fn set_apart(&self, is_apart: impl Fn(IpAddr) -> bool + Send + Sync + 'static) {
         let _ = self.inner.registries.apart.set(Arc::new(is_apart));
     }
 
-    /// Waits until the disk has all images that are here: they outlive the host's end then.
+    /// Flushes all images to disk so that they survive a crash or power failure.
     ///
     /// # Errors
     ///
-    /// When the disk can't be written.
+    /// Fails if the disk cannot be written.
     pub async fn settle(&self) -> Result<(), ImageError> {
         let keep_uses = |inner: &Arc<Inner>| {
             inner.keep_uses(true);
@@ -171,12 +172,12 @@ impl ImageStore {
         self.inner.settle().await
     }
 
-    /// The image that a name means: a tag, `NAME@DIGEST`, a digest, an id or the unique start of
-    /// one. `None` when there is no such image on this node.
+    /// Looks up a local image by tag, `NAME@DIGEST`, digest, ID or unique ID prefix. Returns `None`
+    /// if there is no match.
     ///
     /// # Errors
     ///
-    /// When the text can't be a name, or is the start of several ids.
+    /// Fails if `name` is invalid or is an ambiguous ID prefix.
     pub async fn resolve(&self, name: &str) -> Result<Option<Image>, ImageError> {
         let wanted = name.to_owned();
         self.blocking(name, move |inner| match inner.catalog.current().find(&wanted)? {
@@ -186,43 +187,44 @@ impl ImageStore {
         .await
     }
 
-    /// The id of the image that a name, digest or id means; none where there is none.
+    /// Returns the ID of the local image with the given name, digest or ID.
     #[must_use]
     pub fn id_of(&self, name: &str) -> Option<Digest> {
         self.inner.catalog.current().find(name).ok().flatten()
     }
 
-    /// When a registry was last asked what a name means that is here; none for what came from elsewhere.
+    /// Returns when `name` was last resolved at a registry, or `None` if the image was not pulled.
     #[must_use]
     pub fn pulled_at(&self, name: &Reference) -> Option<SystemTime> {
         self.inner.catalog.current().pulled(name)
     }
 
-    /// All images, the newest first.
+    /// Lists all images, newest first.
     ///
     /// # Errors
     ///
-    /// None today; the list may come from the disk one day.
+    /// Currently never fails.
     pub async fn list(&self) -> Result<Vec<ImageSummary>, ImageError> {
         Ok(self.inner.catalog.current().summaries())
     }
 
-    /// Removes a name and, with its last name, the image; then the layers that no image and no
-    /// snapshot needs any more. Docker's rules hold: see `docker rmi`.
+    /// Removes a tag, following the rules of `docker rmi`. Removing the last tag deletes the image
+    /// and any layers that are no longer needed.
     ///
     /// # Errors
     ///
-    /// When there is no such image, or it is in use, or has names in several repositories, and
-    /// `force` is not set.
+    /// Fails if the image does not exist. Without `force`, also fails if it is in use or is tagged
+    /// in several repositories.
     pub async fn remove(&self, name: &str, force: bool) -> Result<Removed, ImageError> {
         self.remove_sparing(name, force, Vec::new()).await
     }
 
-    /// As [`Self::remove`], but force takes only the names of an image that one of these snapshots is of.
+    /// Removes an image like [`Self::remove`], except that `force` only untags an image that one of
+    /// `snapshots` uses.
     ///
     /// # Errors
     ///
-    /// Those of [`Self::remove`]; and when such an image has no name.
+    /// Fails like [`Self::remove`], and also if such an image has no tag.
     pub async fn remove_sparing(
         &self,
         name: &str,
@@ -247,19 +249,19 @@ impl ImageStore {
         .await
     }
 
-    /// A writable layer on top of others, to be mounted as an overlay. Asked for again, the same
-    /// one, with what has been written to it.
+    /// Creates a writable overlay layer on top of `parents`. If the snapshot already exists, it is
+    /// returned with its contents.
     ///
     /// # Errors
     ///
-    /// When the id can't name a folder, is taken by a snapshot of other layers, or a layer is gone.
+    /// Fails if `id` is invalid, is in use with different parents, or a layer is missing.
     pub async fn prepare_snapshot(
         &self,
         id: &str,
         parents: impl Into<Parents>,
     ) -> Result<Snapshot, ImageError> {
         let (id, parents) = (id.to_owned(), parents.into());
-        // A container outlives the host's end, and so must its image.
+        // A container survives a host crash, so its image must be durable first.
         if parents.image.as_ref().is_some_and(|image| self.inner.catalog.owes(image)) {
             self.inner.settle().await?;
         }
@@ -271,21 +273,23 @@ impl ImageStore {
         .await
     }
 
-    /// Blocks until the disk has a snapshot's id and what it stands on; not what was written to it. Fine when there is none.
+    /// Flushes a snapshot's directory entry and parent links to disk, but not its contents. Blocks
+    /// the thread. Succeeds if the snapshot does not exist.
     ///
     /// # Errors
     ///
-    /// When the disk can't be written.
+    /// Fails if the disk cannot be written.
     pub fn sync_snapshot(&self, id: &str) -> std::io::Result<()> {
         shoal_files::fsync::sync_entry(&self.inner.content.layout().snapshot(id))
     }
 
-    /// A snapshot's folders, and the image that it is of if there is one and it was not removed meanwhile.
-    /// `None` when there is no such snapshot.
+    /// Returns a snapshot's directories and its image, if that still exists. Returns `None` if
+    /// there is no such snapshot.
     ///
     /// # Errors
     ///
-    /// When the image's configuration can't be read, or a layer is gone and the image is not here again.
+    /// Fails if the image config cannot be read, or if a layer is missing and the image has not
+    /// been pulled again.
     pub async fn snapshot(
         &self,
         id: &str,
@@ -303,7 +307,7 @@ impl ImageStore {
             None => Ok(None),
         });
         match found.await? {
-            // Its image was fetched again.
+            // The image was pulled again, so repair the snapshot.
             Some((_, Some(image), true)) => {
                 Ok(Some((self.prepare_snapshot(id, &image).await?, Some(image))))
             }
@@ -311,12 +315,12 @@ impl ImageStore {
         }
     }
 
-    /// Gives a snapshot another id, with all that was written to it, where it is of that image and the
-    /// new id is free; says whether it did. It must not be mounted.
+    /// Renames a snapshot if it is based on `image` and `to` is unused. Returns whether it was
+    /// renamed. The snapshot must not be mounted.
     ///
     /// # Errors
     ///
-    /// When the id can't name a folder, or the folder can't be renamed.
+    /// Fails if `to` is invalid or the directory cannot be renamed.
     pub async fn rename_snapshot(
         &self,
         from: &str,
@@ -328,12 +332,11 @@ impl ImageStore {
             .await
     }
 
-    /// Removes a snapshot and what was written to it; nothing happens when there is none. It must
-    /// not be mounted.
+    /// Removes a snapshot and its contents if it exists. The snapshot must not be mounted.
     ///
     /// # Errors
     ///
-    /// When its folder can't be moved away.
+    /// Fails if its directory cannot be moved to the trash.
     pub async fn remove_snapshot(&self, id: &str) -> Result<(), ImageError> {
         let id = id.to_owned();
         self.blocking(&id.clone(), move |inner| {
@@ -341,7 +344,7 @@ impl ImageStore {
             inner.content.remove_snapshot(&id)?;
             let image = parents.as_ref().and_then(|parents| parents.image.as_ref());
             image.iter().for_each(|image| inner.content.use_now(image));
-            // Its layers are an image's, as long as that is here.
+            // No garbage collection is needed while the image still refers to the layers.
             let is_kept = |image| inner.catalog.current().images.contains_key(&image);
             if parents.is_some_and(|parents| !parents.image.is_some_and(is_kept)) {
                 inner.collect();
@@ -351,31 +354,31 @@ impl ImageStore {
         .await
     }
 
-    /// The folders of a snapshot to be mounted read-only, the topmost first; none when there is no such
-    /// snapshot.
+    /// Returns a snapshot's directories for a read-only mount, topmost first, or `None` if it does
+    /// not exist.
     #[must_use]
     pub fn layers(&self, id: &str) -> Option<Vec<PathBuf>> {
         let (snapshot, _) = self.inner.content.snapshot(id)?;
         Some(iter::once(snapshot.upper).chain(snapshot.lower).collect())
     }
 
-    /// Whether there is a snapshot of that id.
+    /// Returns whether the snapshot `id` exists.
     #[must_use]
     pub fn has_snapshot(&self, id: &str) -> bool {
         self.inner.content.snapshot(id).is_some()
     }
 
-    /// The ids of those snapshots that begin so, sorted.
+    /// Returns the sorted IDs of the snapshots that start with `prefix`.
     #[must_use]
     pub fn snapshots_of(&self, prefix: &str) -> Vec<String> {
         self.inner.content.snapshots_of(prefix)
     }
 
-    /// The ids of all snapshots, sorted.
+    /// Returns the sorted IDs of all snapshots.
     ///
     /// # Errors
     ///
-    /// None today; the list may come from the disk one day.
+    /// Currently never fails.
     pub async fn snapshots(&self) -> Result<Vec<String>, ImageError> {
         Ok(self.inner.content.snapshots())
     }
@@ -399,15 +402,16 @@ impl Inner {
         done.unwrap_or_else(|_| Err(ImageError::Interrupted(what.to_owned())))
     }
 
-    /// Has the disk catch up with the catalog, for as long as that takes. One thread does it for all who wait.
+    /// Flushes the catalog and its content to disk. One thread does this for all waiters.
     async fn settle(self: &Arc<Self>) -> Result<(), ImageError> {
         let turn = Arc::clone(&self.settling).lock_owned().await;
-        // Mostly whoever was here before has done it.
+        // The previous lock holder has usually flushed these changes already.
         if self.catalog.is_settled() {
             return Ok(());
         }
         let settle = move |inner: &Arc<Self>| {
-            // Also when nobody waits any more, there is one at a time.
+            // Move the guard into the thread so that flushes stay serialized even if the caller is
+            // cancelled.
             let _turn = turn;
             let Some(owed) = inner.catalog.owed() else { return Ok(()) };
             if owed.has_content() {
@@ -418,17 +422,17 @@ impl Inner {
         self.blocking("the index", settle).await
     }
 
-    /// The same without anybody who waits for it.
+    /// Flushes the catalog in the background.
     fn settle_soon(self: &Arc<Self>) {
         let inner = Arc::clone(self);
         tokio::spawn(async move {
             if let Err(error) = inner.settle().await {
-                tracing::error!(%error, "what was added last would not outlive the host's end");
+                tracing::error!(%error, "cannot flush the image store; recent changes may be lost in a crash");
             }
         });
     }
 
-    /// Changes the catalog by what takes nothing away; the disk follows.
+    /// Applies an additive change to the catalog and flushes it in the background.
     pub(crate) fn add<T>(
         self: &Arc<Self>,
         change: impl FnOnce(&mut Index) -> Result<T, ImageError>,
@@ -438,7 +442,7 @@ impl Inner {
         Ok(added)
     }
 
-    /// An image by its id, as the index has it. Reads its configuration from the disk.
+    /// Looks up an image by ID and reads its config from disk.
     pub(crate) fn image(&self, id: &Digest) -> Result<Option<Image>, ImageError> {
         let index = self.catalog.current();
         let Some(record) = index.images.get(id) else {
@@ -462,12 +466,12 @@ impl Inner {
         }))
     }
 
-    /// Deletes the content that no image, snapshot or work under way needs.
+    /// Deletes the content that no image, snapshot or lease refers to.
     pub(crate) fn collect(&self) {
         self.catalog.hold(|index| self.content.collect(index));
     }
 
-    /// Has people read of what is gone.
+    /// Reports removed images to the cluster as events.
     pub(crate) fn tell_removed(&self, images: impl IntoIterator<Item = Removal>) {
         let images: Vec<Removal> = images.into_iter().collect();
         if let Some(peers) = self.peers.get().filter(|_| !images.is_empty()) {
@@ -475,8 +479,8 @@ impl Inner {
         }
     }
 
-    /// Takes images from the index and deletes what only they needed. Returns the bytes that it held with the
-    /// result: the janitor may be first to see that nobody needs it.
+    /// Applies `remove` to the index and collects garbage. Also returns the bytes freed, measured
+    /// with a counter because the janitor may collect them first.
     pub(crate) fn freeing<T>(
         &self,
         remove: impl FnOnce(&mut Index) -> Result<T, ImageError>,
@@ -495,7 +499,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn however_much_is_added_the_disk_holds_up_one_thread() {
+    fn pending_flushes_do_not_exhaust_blocking_threads() {
         let threads = 2;
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().max_blocking_threads(threads).build().unwrap();
@@ -506,13 +510,13 @@ mod tests {
             for _ in 0..=threads {
                 let added = store.blocking("nothing", |inner| inner.add(|_| Ok(())));
                 let added = tokio::time::timeout(Duration::from_secs(10), added).await;
-                added.expect("a thread is left").unwrap();
+                added.expect("a blocking thread should be available").unwrap();
             }
         });
     }
 
     #[tokio::test]
-    async fn that_an_image_is_used_is_written_down_once_a_minute() {
+    async fn last_use_is_recorded_at_most_once_a_minute() {
         let dir = tempfile::tempdir().unwrap();
         let store = ImageStore::open(dir.path(), RegistryConfig::default()).await.unwrap();
         let (content, image) = (&store.inner.content, Digest::of(b"image"));

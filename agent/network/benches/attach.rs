@@ -1,7 +1,7 @@
-//! How long it takes to give a container its network: an engine's attach, beside the least that has to be
-//! done with a namespace (a veth pair, an address, the routes, both ends up) over the same netlink
-//! library. The two take turns on fresh namespaces, whose making is told apart. In a network
-//! namespace of its own; needs root.
+//! Benchmarks attaching a container to a network. The baseline is the minimal setup (veth pair,
+//! address, routes, both ends up) using the same netlink library. The two alternate on fresh
+//! namespaces, whose creation is timed separately. Runs in its own network namespace and requires
+//! root.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
@@ -21,15 +21,15 @@ use shoal_network::{
     AttachRequest, Attachment, Container, Desired, Engine, EngineConfig, InterfaceSettings, Network,
 };
 
-/// All of them stay until the end: the kernel takes namespaces and devices apart behind the back of
-/// what would be measured next.
+/// Number of iterations. All namespaces are kept until the end, because the kernel's asynchronous
+/// teardown would distort later measurements.
 const RUNS: u32 = 100;
 const TARGET: f64 = 3.0;
 
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 1);
 const BARE_GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 65, 0, 1);
 
-/// One of a hundred behind a gateway.
+/// Returns the container address with index `number` after `gateway`.
 fn address(gateway: Ipv4Addr, number: u32) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(gateway) + 1 + number)
 }
@@ -46,7 +46,7 @@ fn network() -> Network {
     }
 }
 
-/// A namespace that nobody is in.
+/// Creates an empty network namespace.
 fn fresh() -> File {
     let make = || {
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
@@ -106,7 +106,7 @@ async fn inside(own: Ipv4Addr) {
     netlink.route().add(route).execute().await.unwrap();
 }
 
-/// Milliseconds that half of them don't exceed, and 99 of 100.
+/// Returns the median and the 99th percentile in milliseconds.
 fn figures(mut times: Vec<Duration>) -> (f64, f64) {
     times.sort();
     let at = |place: usize| times[place].as_secs_f64() * 1000.0;
@@ -136,7 +136,7 @@ async fn measure() {
             aliases: Vec::new(),
         }],
     };
-    // A node that has containers.
+    // Start from a node that already has containers.
     let desired = Desired {
         networks: vec![network()],
         containers: (0..RUNS).map(container).collect(),
@@ -181,13 +181,13 @@ async fn measure() {
         medians.insert(name, median);
     }
     let ratio = medians["attach"] / medians["bare"];
-    println!("attach beside bare: {ratio:.2} x; target: <= {TARGET} ms");
+    println!("attach vs. bare: {ratio:.2} x; target: <= {TARGET} ms");
     engine.remove_all().await.unwrap();
 }
 
 fn main() {
     shoal_network::run_if_proxy(|_| Ok(()));
-    // Before there are threads: all of them are to be in it, and in its end.
+    // Unshare before spawning threads so that they all inherit the namespace.
     unshare(CloneFlags::CLONE_NEWNET).unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(measure());

@@ -1,5 +1,5 @@
-//! How long a node's rules take to follow a change, by the number of services that it knows: one
-//! endpoint comes, one goes, one container is attached. In a network namespace of its own; needs root.
+//! Benchmarks firewall rule updates for different numbers of services: the initial apply, removing
+//! an endpoint and adding an endpoint. Runs in its own network namespace and requires root.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
@@ -45,7 +45,7 @@ fn service(number: u32) -> Service {
         name: format!("service{number}"),
         short_name: format!("service{number}"),
         vips: BTreeMap::from([("net".to_owned(), address(number * (ENDPOINTS + 1)))]),
-        // One in ten is published.
+        // Every tenth service publishes a port.
         ports: if number.is_multiple_of(10) { vec![port] } else { Vec::new() },
         endpoints: (0..ENDPOINTS).map(endpoint).collect(),
         ..Service::default()
@@ -80,7 +80,7 @@ async fn timed(engine: &Engine, state: &Desired) -> Duration {
 }
 
 async fn measure() {
-    println!("{:>8} {:>12} {:>12} {:>12}", "services", "first, ms", "leaves, ms", "comes, ms");
+    println!("{:>8} {:>12} {:>12} {:>12}", "services", "initial, ms", "remove, ms", "add, ms");
     for size in SIZES {
         let dir = tempfile::tempdir().unwrap();
         let config = EngineConfig {
@@ -114,7 +114,7 @@ async fn measure() {
 
 fn main() {
     shoal_network::run_if_proxy(|_| Ok(()));
-    // Before there are threads: all of them are to be in it.
+    // Unshare before spawning threads so that they all inherit the namespace.
     unshare(CloneFlags::CLONE_NEWNET).unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(measure());

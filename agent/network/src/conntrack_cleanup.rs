@@ -1,16 +1,21 @@
-//! Flows that lead nowhere. The kernel remembers which endpoint a flow was led to for as long as packets
-//! come, and sends the next one there whatever the rules say by then. A flow that can move is forgotten when
-//! its endpoint leaves, and every one when its container is gone: the next packet finds another endpoint.
-//! So a client whose node has died is served by its own second try, and one with an open connection is told
-//! that it is over (RFC 9293, section 3.10.7.1) and does not wait in vain.
+//! Deletes stale conntrack entries.
 //!
-//! A flow is forgotten when its published port leads there no more, though the endpoint stays: that could keep it for ever, and get
-//! what is meant for the port's next holder. One of datagrams also when its port has begun to lead somewhere. No flow outlasts
-//! the node that its replies go back by, and none between two networks the moment without rules in which it has begun.
+//! Conntrack pins a flow to its endpoint for as long as packets arrive, regardless of rule changes.
+//! Deleting the entry lets the next packet select another endpoint. After a node failure, a
+//! retransmitted SYN then succeeds, and an established connection is reset (RFC 9293, section
+//! 3.10.7.1) instead of hanging.
 //!
-//! A flow that has left by a port which is published later is forgotten too: it would get what clients send there. So is
-//! one of a server that has sent from its port before that led to it. And all flows of a container end
-//! with it: who keeps sending would reach that port of the next one with its address.
+//! A flow is deleted when:
+//!
+//! - its endpoint is removed, if the flow can move to another endpoint;
+//! - its container exits, or a persistent sender would reach the address's next owner;
+//! - its port is no longer published to the endpoint, which could otherwise keep receiving traffic
+//!   for the port's next owner;
+//! - it is a UDP flow to a port that has since been published;
+//! - the node that carries its replies is removed;
+//! - it connects two networks and started while the rules were missing;
+//! - its masquerade port has since been published, so that it would receive client traffic;
+//! - a server started it from its own port before that port was published.
 
 mod destinations;
 mod sockets;
@@ -28,10 +33,10 @@ use crate::kernel::conntrack::{Conntrack, Flow, Name, Which};
 use crate::model::firewall::Family;
 use crate::model::marks::{MARK, MARK_MASK};
 
-/// Flows to more addresses than these are found by reading the whole table once.
+/// Maximum number of addresses to query with filtered dumps. Beyond this, one full dump is cheaper.
 const MOST: usize = 8;
 
-/// Follows where flows can lead to.
+/// Tracks valid flow destinations and deletes stale conntrack entries.
 #[derive(Clone, Default)]
 pub(crate) struct Flows {
     shared: Arc<Shared>,
@@ -41,16 +46,16 @@ pub(crate) struct Flows {
 struct Shared {
     state: Mutex<State>,
     wake: Notify,
-    /// Held while flows of containers that have ended are forgotten.
+    /// Held while the flows of exited containers are deleted.
     forgetting: Mutex<()>,
-    /// Of a kernel that can't abort connections.
+    /// Set after warning that the kernel cannot abort connections.
     warned: OnceLock<()>,
 }
 
-/// Which flows are to be looked at.
+/// The set of flows to check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Look {
-    /// Those that were led to these.
+    /// Flows forwarded to these addresses.
     At(BTreeSet<IpAddr>),
     All,
 }
@@ -80,17 +85,20 @@ impl Look {
 struct State {
     look: Look,
     places: Places,
-    /// Networks that have gone, until their flows have been looked at.
+    /// Removed subnets whose flows are awaiting cleanup.
     gone: BTreeSet<IpNet>,
-    /// Addresses whose containers have ended, until their flows have been looked at. Others may have them by then.
+    /// Addresses of exited containers whose flows are awaiting cleanup. They may already have been
+    /// reassigned.
     ended: BTreeSet<IpAddr>,
-    /// Published ports, each with an endpoint that has stayed and lost it, until their connections have been looked at.
+    /// (port, endpoint) pairs awaiting cleanup, where the endpoint remains but the port is no
+    /// longer published to it.
     unpublished: BTreeSet<(u16, IpAddr)>,
-    /// Containers on silent nodes whose hosts are gone.
+    /// Containers on unresponsive nodes whose hosts are also unreachable.
     given_up: BTreeSet<IpAddr>,
-    /// The node's addresses, as of the last look at all flows. Not the loopback's, from where no rule leads.
+    /// The node's addresses at the last full scan. Excludes loopback addresses, which no rule
+    /// forwards.
     addresses: BTreeSet<IpAddr>,
-    /// All that an engine before this one has left is known.
+    /// Whether all containers from the previous run are known.
     is_whole: bool,
 }
 
@@ -119,18 +127,18 @@ impl State {
 }
 
 impl Flows {
-    /// Forgets, each time when there may be some, the flows that lead nowhere. Never ends.
+    /// Deletes stale flows whenever a change may have caused some. Never returns.
     pub(crate) async fn run(self) {
         loop {
             self.shared.wake.notified().await;
             let flows = self.clone();
-            // They end by themselves some time later, should it fail.
+            // On failure, the entries eventually expire.
             match tokio::task::spawn_blocking(move || flows.forget()).await {
-                Ok(Ok(count)) => tracing::debug!(count, "flows go elsewhere"),
+                Ok(Ok(count)) => tracing::debug!(count, "deleted stale conntrack entries"),
                 Ok(Err(error)) => {
-                    tracing::warn!(%error, "flows stay with endpoints that have gone");
+                    tracing::warn!(%error, "cannot delete stale conntrack entries");
                 }
-                Err(error) => tracing::error!(%error, "flows were not looked at"),
+                Err(error) => tracing::error!(%error, "conntrack cleanup task failed"),
             }
         }
     }
@@ -155,12 +163,13 @@ impl Flows {
         }
     }
 
-    /// The containers that had these addresses have ended, though no state has said so.
+    /// Marks addresses whose containers exited without this appearing in a desired state.
     pub(crate) fn end(&self, addresses: BTreeSet<IpAddr>) {
         self.state().ended.extend(addresses);
     }
 
-    /// Nothing is sent from these addresses any more. One that no state has now may have begun flows since it left the last.
+    /// Schedules cleanup for detached addresses that are not in the desired state. They may have
+    /// started flows since they were removed from it.
     pub(crate) fn detached<'a>(&self, addresses: impl Iterator<Item = &'a IpAddr>) {
         let mut state = self.state();
         let State { places, ended, is_whole, .. } = &mut *state;
@@ -170,19 +179,19 @@ impl Flows {
         }
     }
 
-    /// What there is of containers is known from now on: nothing is forgotten before.
+    /// Enables cleanup, once all existing containers are known.
     pub(crate) fn begin(&self) {
         self.state().is_whole = true;
         self.look_at_all();
     }
 
-    /// Any flow may have begun: the rules were gone for a moment.
+    /// Schedules a full scan, for example after the firewall rules were briefly missing.
     pub(crate) fn look_at_all(&self) {
         self.state().look = Look::All;
         self.shared.wake.notify_one();
     }
 
-    /// Nothing leads to these containers any more.
+    /// Marks containers as unreachable and schedules deletion of the flows forwarded to them.
     pub(crate) fn give_up(&self, containers: &BTreeSet<IpAddr>) {
         let mut state = self.state();
         state.given_up.extend(containers);
@@ -191,14 +200,15 @@ impl Flows {
         self.shared.wake.notify_one();
     }
 
-    /// How many connections each container has; of two that are connected, the one that has begun it.
+    /// Counts flows per container address. A flow between two containers counts toward its
+    /// initiator.
     pub(crate) fn holders(&self) -> io::Result<BTreeMap<IpAddr, usize>> {
         let mut holders = BTreeMap::new();
         self.each_held(|_, holder, _| *holders.entry(holder).or_default() += 1)?;
         Ok(holders)
     }
 
-    /// Forgets so many connections of these.
+    /// Deletes up to `count` flows of the given containers.
     pub(crate) fn relieve(&self, of: &BTreeSet<IpAddr>, count: usize) -> io::Result<()> {
         let mut found = Vec::new();
         self.each_held(|family, holder, name| {
@@ -234,7 +244,7 @@ impl Flows {
         self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How many there were.
+    /// Runs the pending cleanup and returns the number of deleted flows.
     fn forget(&self) -> io::Result<usize> {
         let (look, gone, unpublished) = {
             let mut state = self.state();
@@ -250,13 +260,14 @@ impl Flows {
                 state.gone.retain(|subnet| !gone.contains(subnet));
                 state.unpublished.retain(|way| !unpublished.contains(way));
             }
-            // With the next.
+            // Retry in the next pass.
             Err(_) => state.look.add(look),
         }
         forgotten
     }
 
-    /// Returns when no container has an address whose flows are still another's: its own would be forgotten with them.
+    /// Deletes the old flows of reassigned addresses now. A later cleanup would also delete the new
+    /// owner's flows.
     pub(crate) async fn make_way(&self) {
         let is_taken_over = {
             let state = self.state();
@@ -267,7 +278,7 @@ impl Flows {
         if is_taken_over
             && let Ok(Err(error)) = tokio::task::spawn_blocking(move || flows.forget_ended()).await
         {
-            tracing::warn!(%error, "a container has flows of the last one with its address");
+            tracing::warn!(%error, "cannot delete conntrack entries of the previous container with this address");
         }
     }
 
@@ -277,11 +288,11 @@ impl Flows {
         let peers = ended.iter().filter(|address| self.state().is_on_network(address));
         if let Err(error) = sockets::abort(&peers.copied().collect()) {
             self.shared.warned.get_or_init(|| {
-                tracing::warn!(%error, "the node's connections outlast the containers that they are with");
+                tracing::warn!(%error, "cannot abort the host's connections to exited containers");
             });
         }
         let forgotten = forget_all_of(&ended);
-        // Also after a failure: later the addresses may have flows of others.
+        // Do not retry after a failure, because the addresses may have new owners by then.
         self.state().ended.retain(|address| !ended.contains(address));
         forgotten
     }
@@ -324,14 +335,14 @@ impl Flows {
                 found.push((flow, name));
             }
         })?;
-        // What has come meanwhile leads somewhere by now.
+        // Check again, because the state may have changed during the dump.
         found.retain(|(flow, _)| !self.state().keep(flow));
         found.iter().try_for_each(|(_, name)| conntrack.forget(family, name))?;
         Ok(found.len())
     }
 }
 
-/// The node's ports that containers' datagrams have left by, and where their answers come.
+/// Returns the host ports that masqueraded UDP flows use as their source.
 pub(crate) fn udp_source_ports() -> io::Result<BTreeSet<u16>> {
     let (conntrack, mut ports) = (Conntrack::open()?, BTreeSet::new());
     for family in [Family::V4, Family::V6] {
@@ -342,7 +353,8 @@ pub(crate) fn udp_source_ports() -> io::Result<BTreeSet<u16>> {
     Ok(ports)
 }
 
-/// How the table is read for the flows of these addresses, at each of some ends; none: all of it.
+/// Returns the dump filters needed to find the flows of `addresses` at each of `ends`. A `None`
+/// entry means a full dump.
 fn readings(
     family: Family,
     addresses: &BTreeSet<IpAddr>,
@@ -361,7 +373,7 @@ fn readings(
     }
 }
 
-/// Forgets the flows from and to these addresses; how many there were.
+/// Deletes all flows from or to these addresses and returns their number.
 fn forget_all_of(ended: &BTreeSet<IpAddr>) -> io::Result<usize> {
     let conntrack = Conntrack::open()?;
     let mut found = Vec::new();
@@ -387,13 +399,13 @@ mod tests {
         addresses.iter().map(|last| Ipv4Addr::new(10, 0, 0, *last).into()).collect()
     }
 
-    /// 5 takes connections, 6 is to stop, 7 is on a silent node, 9 on one that is gone, and there is
-    /// nothing else.
+    /// Returns a state in which .5 accepts connections, .6 is stopping, .7 is on an unresponsive
+    /// node and .9 is on an unreachable node.
     fn state() -> State {
         let places = Places {
             subnets: BTreeSet::from(["10.0.0.0/24".parse().unwrap()]),
             gateways: set(&[1]),
-            // 9 is the last of its service: nobody is there in its place.
+            // .9 remains an endpoint because its service has no other.
             endpoints: set(&[5, 9]),
             containers: set(&[5, 6, 7, 9]),
             silent: set(&[7, 9]),
@@ -404,25 +416,25 @@ mod tests {
     }
 
     #[test]
-    fn flows_that_lead_nowhere_are_forgotten() {
-        // To where, by UDP, answered.
+    fn deletes_stale_flows() {
+        // (destination, UDP, reply seen, deleted)
         for (address, is_udp, is_answered, is_forgotten) in [
             ([10, 0, 0, 5], true, true, false),
             ([10, 0, 0, 5], false, false, false),
-            // Its connections may end by themselves, and one that is asked for is answered.
+            // A stopping container may drain its connections, and still responds to pending ones.
             ([10, 0, 0, 6], false, true, false),
             ([10, 0, 0, 6], false, false, false),
             ([10, 0, 0, 6], true, true, true),
-            // Nobody knows whether anything is answered there.
+            // An unresponsive node may or may not still serve traffic.
             ([10, 0, 0, 7], false, true, false),
             ([10, 0, 0, 7], false, false, true),
             ([10, 0, 0, 8], false, true, true),
             ([10, 0, 0, 8], true, true, true),
             ([10, 9, 0, 5], false, true, true),
             ([10, 0, 0, 9], false, true, true),
-            // Names are asked of the gateway.
+            // DNS queries go to the gateway.
             ([10, 0, 0, 1], true, true, false),
-            // Somebody else's.
+            // Not one of the engine's networks.
             ([172, 17, 0, 2], false, true, false),
         ] {
             let to = address.into();
@@ -433,20 +445,20 @@ mod tests {
                 is_answered,
                 is_led: true,
                 ports: Some((53, 53)),
-                // A service's address.
+                // A service VIP.
                 asked: [10, 0, 0, 2].into(),
                 left_by: None,
                 is_foreign: false,
                 mark: 0,
             };
             assert_eq!(!state().keep(&flow), is_forgotten, "{flow:?}");
-            // Nobody has led it there: an answer from elsewhere would be a surprise.
+            // Flows without DNAT cannot move to another endpoint.
             assert!(state().keep(&Flow { is_led: false, ..flow }), "{flow:?}");
         }
     }
 
     #[test]
-    fn no_flow_stays_that_has_no_way_back_or_is_between_networks() {
+    fn deletes_cross_network_flows_and_those_without_return_path() {
         let mut state = state();
         state.places.subnets.insert("10.1.0.0/24".parse().unwrap());
         state.places.marks.insert(MARK | 1);
@@ -457,7 +469,7 @@ mod tests {
             ([9, 9, 9, 9], [10, 0, 0, 5], 2, true),
             ([10, 0, 0, 5], [10, 0, 0, 6], 0, true),
             ([10, 0, 0, 5], [10, 1, 0, 6], 0, false),
-            // A published port of another node has led it here.
+            // Forwarded from a published port on another node.
             ([10, 0, 0, 7], [10, 1, 0, 6], 0, true),
             ([10, 0, 0, 5], [10, 1, 0, 6], MARK | 1, true),
         ] {
@@ -479,9 +491,9 @@ mod tests {
         assert_eq!(alone.lost_since(&state.places), Look::All);
     }
 
-    /// Its port would be free then, for who has had it forgotten.
+    /// Otherwise an attacker could free the flow's port and take it over.
     #[test]
-    fn no_flow_is_forgotten_for_a_port_of_another_protocol() {
+    fn keeps_flow_when_port_is_published_for_other_protocol() {
         let flow = Flow {
             from: [10, 0, 0, 5].into(),
             to: [9, 9, 9, 9].into(),
@@ -502,18 +514,18 @@ mod tests {
     }
 
     #[test]
-    fn only_flows_to_what_has_gone_are_looked_at() {
+    fn scans_only_removed_destinations() {
         let now = state().places;
         assert!(now.lost_since(&now).is_none());
         let without = |gone: &[u8]| {
             let stays = &now.containers - &set(gone);
             Places { endpoints: &now.endpoints & &stays, containers: stays, ..now.clone() }
         };
-        assert!(now.lost_since(&without(&[5])).is_none(), "it has come");
+        assert!(now.lost_since(&without(&[5])).is_none(), "adding an endpoint needs no scan");
         assert_eq!(without(&[5]).lost_since(&now), Look::At(set(&[5])));
         let heard = Places { silent: set(&[]), ..now.clone() };
-        assert_eq!(now.lost_since(&heard), Look::At(set(&[7, 9])), "they are silent now");
-        // What led there while no engine was here.
+        assert_eq!(now.lost_since(&heard), Look::At(set(&[7, 9])), "their nodes became unresponsive");
+        // Flows may have started while the agent was stopped.
         assert_eq!(now.lost_since(&Places::default()), Look::All);
         assert_eq!(Places::default().lost_since(&now), Look::All);
         let mut look = Look::default();
@@ -521,6 +533,6 @@ mod tests {
         look.add(Look::At(set(&[3, 4])));
         assert_eq!(look, Look::At(set(&[1, 2, 3, 4])));
         look.add(Look::At((10..20).map(|last| IpAddr::from([10, 0, 0, last])).collect()));
-        assert_eq!(look, Look::All, "one look at all costs less");
+        assert_eq!(look, Look::All, "a full scan is cheaper");
     }
 }

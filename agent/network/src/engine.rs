@@ -1,4 +1,4 @@
-//! A node's network as one handle: brings about what is desired, attaches containers.
+//! The network engine: applies a node's desired network state and attaches containers.
 
 mod address_owners;
 mod attach;
@@ -44,37 +44,37 @@ use port_conflicts::Led;
 pub use port_conflicts::TakenPort;
 use stale_endpoints::History;
 
-/// Until a port that somebody else has is tried again.
+/// Delay before retrying a port that another process has bound.
 const TRY: Duration = Duration::from_secs(10);
 
-/// What an engine works with.
+/// Configuration for the network [`Engine`].
 #[derive(Debug, Clone)]
 pub struct EngineConfig {
-    /// Tells the agents of one machine apart; empty for the usual one.
+    /// Name that distinguishes agents on the same host. Empty for the default instance.
     pub instance: String,
-    /// A folder of the engine's own, gone after a reboot.
+    /// Private directory for runtime state. Must not survive a reboot.
     pub state_dir: PathBuf,
-    /// Where the host's resolvers stand.
+    /// Path to the host's resolv.conf.
     pub resolv_conf: PathBuf,
-    /// What the proxy's process executes, there as long as the engine: a program whose `main` begins with
-    /// [`crate::run_if_proxy`].
+    /// Executable for the proxy process. It must exist for the engine's lifetime, and its `main`
+    /// must first call [`crate::run_if_proxy`].
     pub program: PathBuf,
-    /// What rules are made with; none: the first that there is.
+    /// Firewall backend, or `None` to use the first one available.
     pub firewall: Option<FirewallKind>,
-    /// For the filters on containers' links.
+    /// Loader for the eBPF filter on container interfaces.
     pub load_classifier: LoadClassifier,
 }
 
-/// What of a desired state could not be brought about while the rest was.
+/// Non-fatal failures from applying a desired state.
 #[derive(Debug, Default)]
 pub struct ApplyReport {
-    /// Ports that something else holds.
+    /// Errors for published ports that could not be opened.
     pub ports: Vec<NetworkError>,
-    /// Why containers on other nodes can't be reached.
+    /// Overlay setup error, which makes containers on other nodes unreachable.
     pub overlay: Option<NetworkError>,
 }
 
-/// A handle; clones share it.
+/// Handle to a node's network engine. Clones share the same state.
 #[derive(Clone)]
 pub struct Engine {
     shared: Arc<Shared>,
@@ -85,23 +85,23 @@ struct Shared {
     names: Names,
     driver: FirewallKind,
     has_ipv6_firewall: bool,
-    /// Beside nftables: rules of iptables are the engine's own otherwise.
+    /// Set only with the nftables backend. The iptables backend manages the host's chains itself.
     coexist: Option<Mutex<Coexist>>,
     netlink: Handle,
     antispoof: Antispoof,
-    /// Rules, addresses and zones change one state at a time.
+    /// The applied state. The lock serializes changes to rules, addresses and DNS zones.
     applied: Mutex<Applied>,
     proxy: Mutex<Proxy>,
-    /// Containers whose interfaces are being taken away.
+    /// Background tasks that are deleting interfaces, by container ID.
     detaching: Mutex<BTreeMap<String, JoinHandle<()>>>,
-    /// Somebody has changed the rules, and they could not be made anew.
+    /// Whether the firewall rules were modified externally and could not be restored.
     are_rules_lost: AtomicBool,
-    /// The networks that there are rules for, by their ids.
+    /// IDs of the networks whose firewall rules are applied.
     in_force: watch::Sender<BTreeSet<String>>,
     overlay_mtu: OnceCell<u32>,
     flows: Flows,
     taken: watch::Sender<Vec<TakenPort>>,
-    /// The other nodes, while there is anything to reach there.
+    /// Overlay peers. Empty while this node has no networks.
     peers: watch::Sender<BTreeMap<Ipv4Addr, Peer>>,
 }
 
@@ -113,27 +113,30 @@ struct Applied {
     led: Led,
     holders: Holders,
     history: Kept<History>,
-    /// When ports that somebody else had are tried again.
+    /// Time of the next attempt to open ports that were in use.
     next_try: Option<Instant>,
-    /// None until this engine has put its first state in force: some may be there from before.
+    /// The last applied state. `None` until the first apply, although rules from a previous run may
+    /// exist.
     desired: Option<Arc<Desired>>,
-    /// When it is looked again whether all is there still.
+    /// Time of the next check for missing routes.
     next_look: Option<Instant>,
-    /// Some network has these.
+    /// Address families used by at least one network.
     families: Vec<Family>,
-    /// There may be rules.
+    /// Whether firewall rules may be installed.
     has_rules: bool,
-    /// Some lead somewhere.
+    /// Whether any rule forwards a VIP or a published port.
     leads: bool,
-    /// Nodes that say they are where none can be.
+    /// Advertised peer addresses that cannot belong to another host.
     nowhere: BTreeSet<Ipv4Addr>,
 }
 
 impl Engine {
-    /// Takes over what an engine before this one has left. Nothing changes until [`Self::apply`].
+    /// Opens the engine and adopts the state of a previous run. Rules and interfaces are unchanged
+    /// until [`Self::apply`].
     ///
     /// # Errors
-    /// The host has no firewall, or the state folder can't be used.
+    ///
+    /// Returns an error if no firewall backend is available or the state directory is unusable.
     pub async fn open(config: EngineConfig) -> Result<Self, NetworkError> {
         let names = Names::new(&config.instance);
         let dir = config.state_dir.join("containers");
@@ -141,7 +144,8 @@ impl Engine {
         let (firewall, former) = Firewall::find(&names, config.firewall, &config.state_dir).await?;
         let netlink = link::connect()?;
         if let Err(error) = sysctl::make_room_for_neighbours() {
-            tracing::warn!(%error, "the host's table of neighbours may be too small for many containers");
+            tracing::warn!(%error, "cannot raise the neighbor table limits; the table may overflow with many \
+                 containers");
         }
         let proxy = Proxy::open(proxy::Setup {
             program: config.program.clone(),
@@ -194,20 +198,21 @@ impl Engine {
         Ok(engine)
     }
 
-    /// What the rules are made with.
+    /// Returns the firewall backend in use.
     #[must_use]
     pub fn driver(&self) -> FirewallKind {
         self.shared.driver
     }
 
-    /// Brings the state about. Rules change in one transaction; applying the same state again
-    /// costs nothing.
+    /// Applies the desired state. Firewall rules change in one transaction, and reapplying the same
+    /// state is a no-op.
     ///
     /// # Errors
-    /// The kernel refuses. The state before stays in force then, as far as it can.
+    ///
+    /// Returns an error if the kernel rejects a change. The previous state is kept as far as
+    /// possible.
     pub async fn apply(&self, desired: &Desired) -> Result<ApplyReport, NetworkError> {
-        // Whoever is to have an address that this host has not is told so when it is attached; all
-        // others go on.
+        // Without IPv6, only containers that need it fail, when they are attached.
         let has_ipv6 = self.shared.has_ipv6_firewall && sysctl::has_ipv6();
         let desired = Arc::new(match has_ipv6 {
             true => desired.clone(),
@@ -234,8 +239,8 @@ impl Engine {
             self.ensure_gateways(&desired.networks).await?;
             applied.host.closed = self.closed().await?;
         }
-        // A node says where it is. What can't be true harms nobody but what is on it. Gateways are this host's as well,
-        // also while somebody has taken one away.
+        // Peer addresses are self-reported, so an invalid one must affect only that peer. Gateway
+        // addresses count as local even while they are missing from the interface.
         let peers = desired.overlay.iter().flat_map(|overlay| overlay.peers.keys().copied());
         let mut nowhere = link::nowhere(peers.clone())?;
         nowhere
@@ -244,13 +249,14 @@ impl Engine {
         if applied.nowhere != nowhere {
             tracing::warn!(
                 ?nowhere,
-                "nodes that say they are where no other host can be are left out"
+                "ignoring nodes whose advertised address cannot belong to another host"
             );
             applied.nowhere = nowhere;
         }
         let marks = applied.overlay.number(possible.overlay.as_ref())?.clone();
         let answering = possible.without(&applied.host.gone);
-        // Before the rules: what a program has by now stays its own.
+        // Bind ports before applying rules, so that the rules do not hijack a port that another
+        // process uses.
         let mut proxy = self.shared.proxy.lock().await;
         let (ports, acknowledgement) = proxy.apply(&answering).await;
         applied.host.idle = proxy.idle_ports();
@@ -267,11 +273,11 @@ impl Engine {
         applied.host.unheard = history.unheard(&possible);
         applied.history.set(history);
         let mut views = View::all(&answering, &marks, &applied.host);
-        // Without a network there is nothing to reach elsewhere, and nobody to be reached.
+        // A node without networks needs no overlay.
         let others = possible.overlay.as_ref().filter(|_| !desired.networks.is_empty());
         let Shared { netlink, names, .. } = &*self.shared;
-        // This node's own containers go on without the others. First, so that no rule leads to where
-        // there is no way yet.
+        // Set up the overlay first, so that no rule forwards to an address without a route. A
+        // failure does not affect local containers.
         let (narrow, device) = (applied.host.narrow.clone(), names.overlay());
         let overlay = applied.overlay.apply(netlink, &device, others, &views, &narrow).await.err();
         if applied.overlay.lacks_device() {
@@ -294,8 +300,8 @@ impl Engine {
         Ok(ApplyReport { ports, overlay })
     }
 
-    /// All containers that an engine before this one has left are among the states that were applied. Until
-    /// then connections to them may look like such to nowhere.
+    /// Enables conntrack cleanup. Call this once the applied state includes all containers from the
+    /// previous run, because their connections look stale until then.
     pub fn settled(&self) {
         self.shared.flows.begin();
     }
@@ -311,7 +317,8 @@ impl Engine {
             return if applied.has_rules { self.clear_rules(applied).await } else { Ok(()) };
         }
         applied.has_rules = true;
-        // First of all: beside iptables, the former's rules would pass for old ones of this engine's, and go.
+        // Apply the new backend's rules first. The coexistence check would otherwise remove the
+        // previous iptables rules as its own leftovers.
         if applied.former.is_some() {
             applied.firewall.apply(views).await?;
         }
@@ -344,7 +351,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Devices of the host's that forward nothing but what is of containers.
+    /// Returns the host interfaces on which forwarding is restricted to container traffic.
     async fn closed(&self) -> Result<BTreeMap<Family, Vec<Device>>, NetworkError> {
         let Shared { netlink, names, config, .. } = &*self.shared;
         let bridges = link::bridges(netlink).await?;
@@ -356,8 +363,8 @@ impl Engine {
         Ok(closed.into())
     }
 
-    /// Routing, and the gateway addresses, each with its subnet's route, on the engine's own device. Whether something
-    /// of it was missing.
+    /// Enables IP forwarding and reconciles the gateway addresses and subnet routes on the anchor
+    /// interface. Returns whether anything was missing.
     async fn ensure_gateways(&self, networks: &[Network]) -> Result<bool, NetworkError> {
         let Shared { netlink, names, config, .. } = &*self.shared;
         let anchor = names.anchor();
@@ -385,23 +392,25 @@ impl Engine {
         Ok(lacked)
     }
 
-    /// The largest packets that reach containers on other nodes, of a node that they find there.
+    /// Returns the overlay MTU in bytes for a node with the address `own`.
     ///
     /// # Errors
-    /// The devices can't be listed.
+    ///
+    /// Returns an error if the host's interfaces cannot be listed.
     pub async fn overlay_mtu(&self, own: Ipv4Addr) -> Result<u32, NetworkError> {
         let look = async {
             let outer = link::mtu_of(&self.shared.netlink, own).await?;
             Ok(outer.saturating_sub(OVERHEAD))
         };
-        // It is asked for with each container.
+        // Cached, because every container start needs it.
         self.shared.overlay_mtu.get_or_try_init(|| look).await.copied()
     }
 
-    /// Opens ports ahead of a task's start, so that a conflict is found before it runs.
+    /// Binds a task's ports before it starts, to detect conflicts early.
     ///
     /// # Errors
-    /// A port is something else's; none is claimed then.
+    ///
+    /// Returns an error if a port is in use. No ports are claimed in that case.
     pub async fn claim_ports(
         &self,
         owner: &str,
@@ -410,10 +419,11 @@ impl Engine {
         self.shared.proxy.lock().await.claim(owner, ports)
     }
 
-    /// The same for further ports of one that has claimed some: those stay on an error.
+    /// Claims additional ports for `owner`.
     ///
     /// # Errors
-    /// A port is something else's.
+    ///
+    /// Returns an error if a port is in use. Earlier claims are kept.
     pub async fn claim_more(
         &self,
         owner: &str,
@@ -422,13 +432,14 @@ impl Engine {
         self.shared.proxy.lock().await.claim_more(owner, ports)
     }
 
-    /// The node's UDP ports where answers come for containers: who publishes one gets those. None where the kernel does not tell.
+    /// Returns the host ports used by containers' masqueraded UDP flows. Publishing such a port
+    /// would intercept their replies. Returns an empty set if conntrack cannot be read.
     pub async fn udp_source_ports(&self) -> BTreeSet<u16> {
         let ports = tokio::task::spawn_blocking(crate::conntrack_cleanup::udp_source_ports).await;
         ports.ok().and_then(Result::ok).unwrap_or_default()
     }
 
-    /// Gives claimed ports up; those that a desired state has stay open.
+    /// Releases the ports claimed by `owner`. Ports in the desired state stay open.
     pub async fn release_ports(&self, owner: &str) {
         let mut proxy = self.shared.proxy.lock().await;
         let (has_closed, acknowledgement) = proxy.release(owner);
@@ -438,21 +449,22 @@ impl Engine {
         if !has_closed {
             return;
         }
-        // The rules are not to refuse clients of whoever has it next;
+        // Stop rejecting connections to the ports, which another process may now bind.
         let has_tried = self.note(|host| host.idle.retain(|port| idle.contains(port))).await;
         if !has_tried {
-            // and somebody may have waited for it.
+            // Another service may be waiting for a released port.
             self.try_ports(|_| true).await;
         }
     }
 
-    /// What the host has routes to by devices that are not this engine's: no network of the
-    /// cluster may have these addresses.
+    /// Returns the subnets that the host routes through interfaces other than the engine's. Cluster
+    /// networks must not overlap them.
     ///
     /// # Errors
-    /// The kernel refuses.
+    ///
+    /// Returns an error if a netlink request fails.
     pub async fn host_routes(&self) -> Result<Vec<IpNet>, NetworkError> {
-        // Of its own: a connection tells one list at a time.
+        // Use a separate connection, because a netlink socket supports only one dump at a time.
         let netlink = link::connect()?;
         let devices: BTreeMap<u32, String> = link::devices(&netlink).await?.into_iter().collect();
         let foreign =
@@ -461,20 +473,21 @@ impl Engine {
         Ok(routes.filter(|(_, device)| foreign(device)).map(|(net, _)| net).collect())
     }
 
-    /// Whether published ports or services' addresses lead somewhere by this node: while the engine is
-    /// away they go on to, unless [`Self::remove_all`] takes them away.
+    /// Returns whether this node forwards any published port or VIP. Forwarding continues after the
+    /// engine stops, unless [`Self::remove_all`] is called.
     pub async fn leads(&self) -> bool {
         self.shared.applied.lock().await.leads
     }
 
-    /// Makes the host as it was before the first engine: for a node without containers.
+    /// Reverts all changes to the host's network. The node must have no containers.
     ///
     /// # Errors
-    /// The first thing that can't be undone; the rest is undone all the same.
+    ///
+    /// Returns the first failure, after attempting the remaining cleanup.
     pub async fn remove_all(&self) -> Result<(), NetworkError> {
         let pending = std::mem::take(&mut *self.shared.detaching.lock().await);
         for work in pending.into_values() {
-            // What went wrong in it is logged there.
+            // The task logs its own errors.
             let _ = work.await;
         }
         let mut applied = self.shared.applied.lock().await;

@@ -1,4 +1,4 @@
-//! What can go wrong on a node's network.
+//! Error type of the network engine.
 
 use std::io;
 use std::net::IpAddr;
@@ -6,86 +6,89 @@ use std::path::{Path, PathBuf};
 
 use crate::model::desired::Protocol;
 
-/// Why something could not be set up.
+/// An error from configuring the node's network.
 #[derive(Debug, thiserror::Error)]
 pub enum NetworkError {
-    /// Another program has the port.
+    /// The port is already in use.
     #[error("port {port}/{protocol} is already in use on this node{}{}",
         on(*.address), by(.owner.as_deref()))]
     PortTaken {
-        /// The port.
+        /// Port number.
         port: u16,
-        /// Its protocol.
+        /// Transport protocol.
         protocol: Protocol,
-        /// The address asked for; none: all.
+        /// Requested host address, or `None` for all addresses.
         address: Option<IpAddr>,
-        /// Name and pid of the program that has it.
+        /// Name and PID of the process that uses the port, if known.
         owner: Option<String>,
     },
-    /// A port can't be opened for another reason.
-    #[error("port {port}/{protocol}{} can't be opened: {source}", on(*.address))]
+    /// A port cannot be opened for a reason other than a conflict.
+    #[error("cannot open port {port}/{protocol}{}: {source}", on(*.address))]
     Port {
-        /// The port.
+        /// Port number.
         port: u16,
-        /// Its protocol.
+        /// Transport protocol.
         protocol: Protocol,
-        /// The address asked for; none: all.
+        /// Requested host address, or `None` for all addresses.
         address: Option<IpAddr>,
-        /// What the system said.
+        /// Underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// The kernel refused an interface, address or route.
-    #[error("{what}: {source}")]
+    /// A netlink request for an interface, address or route failed.
+    #[error("cannot {what}: {source}")]
     Netlink {
-        /// What was tried.
+        /// The operation that failed, as a verb phrase.
         what: String,
-        /// What the kernel said.
+        /// Underlying netlink error.
         #[source]
         source: rtnetlink::Error,
     },
-    /// A file of the kernel's or the engine's.
+    /// Access to a kernel file or a state file failed.
     #[error("{}: {source}", path.display())]
     Io {
-        /// Which.
+        /// Path of the file.
         path: PathBuf,
-        /// What the system said.
+        /// Underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// A network has IPv6 addresses, and the kernel none.
+    /// A network uses IPv6, but the kernel does not support it.
     #[error(
-        "this host has no IPv6, which a network here needs: it was turned off at boot (ipv6.disable=1), or its module is missing"
+        "a network requires IPv6, but this host has no IPv6: it was disabled at boot \
+         (ipv6.disable=1) or the kernel module is missing"
     )]
     NoIpv6,
-    /// A network has IPv6 addresses, and iptables has no rules for them.
+    /// A network uses IPv6, but ip6tables is unavailable.
     #[error(
-        "a network here has IPv6, for which this host has no firewall: ip6tables is missing or can't be used; install it (package iptables) or nft (package nftables), and start the agent again"
+        "a network requires an IPv6 firewall, but ip6tables is missing or unusable; install it \
+         (package iptables) or nft (package nftables) and restart the agent"
     )]
     NoIpv6Firewall,
-    /// A container is to get an interface on a network that there are no rules for.
+    /// A container cannot be attached because the network's firewall rules are not applied.
     #[error("network {0} is not on this node")]
     NotInForce(String),
-    /// A firewall's program is not there.
+    /// A firewall binary cannot be run.
     #[error(
-        "the program {program} is needed for published ports and isolation and can't be run: {source}; install the package {package}"
+        "cannot run {program}, which is required for published ports and network isolation: \
+         {source}; install the package {package}"
     )]
     NoProgram {
-        /// Its name.
+        /// Name of the binary.
         program: &'static str,
-        /// The package that has it in Debian.
+        /// Debian package that provides the binary.
         package: &'static str,
-        /// What the system said.
+        /// Underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// No firewall is there: what each of both lacks.
-    #[error("{0}; nor can iptables be used in its place: {1}")]
+    /// No firewall backend is available. Holds the nftables error and the iptables error.
+    #[error("{0}; cannot fall back to iptables: {1}")]
     NoFirewall(String, String),
-    /// The firewall refused the rules.
+    /// nftables rejected the ruleset.
     #[error("nftables refused the rules: {0}")]
     Nft(String),
-    /// The firewall refused the rules.
+    /// iptables rejected the ruleset.
     #[error("iptables refused the rules: {0}")]
     Iptables(String),
 }

@@ -1,9 +1,9 @@
-//! A node's network: interfaces, addresses and routes of containers, the firewall's maps (VIPs,
-//! published ports, isolation), and a process of its own that serves names and loopback.
+//! Container networking for one node: interfaces, addresses, routes, firewall rules (VIPs,
+//! published ports and isolation), and a proxy process that serves DNS and loopback ports.
 //!
-//! Routed, not bridged: each interface of a container is a veth whose host side answers ARP for
-//! the subnet; the kernel routes every packet between containers. What should be is one value,
-//! [`Desired`]; rules and zones are computed from it as data and put in force whole.
+//! Networks are routed, not bridged. Each container interface is a veth pair whose host end does
+//! proxy ARP for the subnet. Firewall rules and DNS zones are computed from a single [`Desired`]
+//! value and applied as a whole.
 
 mod conntrack_cleanup;
 mod endpoint;

@@ -9,6 +9,7 @@ pub(crate) mod masquerade;
 pub(crate) mod name;
 pub(crate) mod session_affinity;
 
-/// The port on the gateway addresses; away from 53, which belongs to the host. Below 1024: a login that has the same number at
-/// any other address can send from the gateway's (`IP_PKTINFO`), and would answer in the node's name.
+/// DNS listening port on the gateway addresses. Port 53 is left to the host. The port must be
+/// privileged: a local user who binds it on any other address could spoof responses from the
+/// gateway address (`IP_PKTINFO`).
 pub(crate) const DNS_PORT: u16 = 453;

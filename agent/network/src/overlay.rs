@@ -1,11 +1,12 @@
-//! The way to containers on other nodes: one VXLAN device (RFC 7348) that does not learn. Each other
-//! node has an entry for its outer address and one for its inner one, each container elsewhere a
-//! route to its node: state grows with nodes and containers, and not with their pairs.
+//! The overlay network: one VXLAN interface (RFC 7348) with learning disabled. Each peer has one
+//! FDB entry and one neighbor entry, and each remote container has one route, so state grows
+//! linearly.
 //!
-//! A node's inner address is its outer one, and its hardware address follows from it, and one of the link
-//! for IPv6, so that nothing has to be agreed on. What is between nodes is IPv4, whatever it holds.
-//! Packets of a connection from outside go back by the node that it came by: its first packet is marked
-//! with the node that sent it, and marked replies are routed by that node's own table ([`Marks`]).
+//! A node's inner IPv4 address equals its outer address. Its MAC and IPv6 link-local addresses are
+//! derived from it, so no coordination is needed. The underlay is always IPv4.
+//!
+//! Replies to an external client must return through the ingress node. The connection is marked
+//! with that node, and marked replies use a per-node routing table ([`Marks`]).
 
 mod kernel;
 mod peer;
@@ -34,59 +35,59 @@ use peer::{
     link_address, pass_unmarked, route_back, routes,
 };
 
-/// Shoal's number among the VXLAN networks of a host.
+/// Shoal's VXLAN network identifier.
 const VNI: u32 = 2377;
-/// What each wrapped packet begins with (RFC 7348, section 5); the kernel takes none with other flags.
+/// The VXLAN header of every overlay packet (RFC 7348, section 5). The kernel rejects other flags.
 pub(crate) const HEADER: [u32; 2] = [0x0800_0000, VNI << 8];
-/// The nodes' port, for UDP. The one that RFC 7348 names may be somebody else's on this host.
+/// UDP port of the overlay. Other software on the host may use the standard VXLAN port.
 pub(crate) const PORT: u16 = 2377;
-/// An address that nobody asks for. Where the host checks senders (`rp_filter`), as Ubuntu does, a device
-/// without any address takes packets of no client from outside.
+/// Placeholder address for the VXLAN interface. With `rp_filter` enabled, as on Ubuntu, an
+/// interface without an address drops packets from external clients.
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 90, 16, 1);
-/// What the outer headers take of a packet: Ethernet, IPv4, UDP, VXLAN.
+/// Encapsulation overhead in bytes: Ethernet, IPv4, UDP and VXLAN headers.
 pub(crate) const OVERHEAD: u32 = 50;
 
-/// What is in force.
+/// The applied overlay state.
 pub(crate) struct Overlay {
     file: PathBuf,
     marks: Marks,
-    /// None until this engine has looked.
+    /// This node's address. `None` until the interface has been created or adopted.
     own: Option<Ipv4Addr>,
     peers: BTreeSet<Ipv4Addr>,
-    /// To the containers elsewhere.
+    /// Routes to remote containers.
     routes: BTreeMap<IpAddr, Way>,
-    /// The largest packets that the ways back to nodes take, where that is less than usual.
+    /// Reduced path MTUs of the return routes, by node.
     narrow: BTreeMap<Ipv4Addr, u32>,
-    /// The peers are known for IPv6 as well.
+    /// Whether the peers also have IPv6 entries.
     six: bool,
-    /// What there should be, for [`Overlay::restore`].
+    /// The desired state, kept for [`Overlay::restore`].
     wanted: Option<Wanted>,
-    /// The kernel has refused a part of it.
+    /// Whether the last update failed partway.
     incomplete: bool,
-    /// Marks of nodes that have gone.
+    /// Marks of removed nodes whose return routes must still be deleted.
     dropped: Vec<u32>,
-    /// There may be routing rules.
+    /// Whether policy routing rules may be installed.
     has_rules: bool,
-    /// How often it was looked whether all is there.
+    /// Number of drift checks so far.
     looks: u32,
 }
 
-/// What a look at the kernel's tables of neighbours would cost more than to write this node's own entries again: they
-/// can hold very many of others. So often they are written.
+/// Number of drift checks between rewrites of the neighbor entries. Rewriting is cheaper than
+/// dumping the neighbor tables, which can be very large.
 const LOOKS: u32 = 10;
 
-/// By a node, and the largest packets that get there where that is less than usual.
+/// The next-hop node and its reduced path MTU, if any.
 type Way = (Ipv4Addr, Option<u32>);
 
-/// What there should be.
+/// The desired overlay state.
 #[derive(Debug, Clone)]
 struct Wanted {
     own: Ipv4Addr,
     peers: BTreeSet<Ipv4Addr>,
-    /// The node of each container elsewhere.
+    /// Next hop for each remote container.
     routes: BTreeMap<IpAddr, Way>,
     narrow: BTreeMap<Ipv4Addr, u32>,
-    /// Some network has IPv6.
+    /// Whether any network uses IPv6.
     six: bool,
 }
 
@@ -110,7 +111,7 @@ impl Overlay {
         }
     }
 
-    /// Numbers for the nodes that there are, for the rules.
+    /// Assigns and persists a conntrack mark for each peer.
     pub(crate) fn number(&mut self, wanted: Option<&Desired>) -> Result<&Marks, NetworkError> {
         let before = self.marks.clone();
         let peers = wanted.iter().flat_map(|wanted| wanted.peers.keys().copied());
@@ -123,7 +124,7 @@ impl Overlay {
         Ok(&self.marks)
     }
 
-    /// Brings it about. What an engine before this one has left is taken over.
+    /// Applies the desired overlay state, adopting any state from a previous run.
     pub(crate) async fn apply(
         &mut self,
         netlink: &Handle,
@@ -167,10 +168,11 @@ impl Overlay {
             }
             self.own = None;
             self.forget_known();
-            // Also one that an engine before this one has left.
+            // This also removes an interface left by a previous run.
             return link::delete(netlink, device).await;
         };
-        // Behind a translation of addresses it is not this host's: the kernel picks the one to send from.
+        // Behind NAT the advertised address is not local, so let the kernel choose the source
+        // address.
         let own = wanted.own;
         let source = link::device_of(own)?.map(|_| own);
         let index = self.ensure_device(netlink, device, own, source).await?;
@@ -218,8 +220,8 @@ impl Overlay {
         Ok(())
     }
 
-    /// Makes again what somebody has taken away, and tries again what the kernel has refused before; true when
-    /// there was something to do, and it is done.
+    /// Restores externally removed state and retries a failed update. Returns whether a repair was
+    /// needed.
     pub(crate) async fn restore(
         &mut self,
         netlink: &Handle,
@@ -244,7 +246,7 @@ impl Overlay {
         self.bring_about(netlink, device).await.map(|()| true)
     }
 
-    /// Where the other nodes are, once more.
+    /// Rewrites the FDB and neighbor entries of all peers.
     async fn meet_again(&self, netlink: &Handle, index: u32) -> Result<(), NetworkError> {
         for peer in &self.peers {
             add_peer(netlink, index, *peer).await?;
@@ -261,7 +263,7 @@ impl Overlay {
         self.six = false;
     }
 
-    /// What the kernel should have of it: rules and routes.
+    /// Returns the routing rules and routes that should exist in the kernel.
     fn parts(&self) -> BTreeSet<Part> {
         let families = [Some(Family::V4), self.six.then_some(Family::V6)];
         let ways = families.into_iter().flatten().flat_map(|family| {
@@ -271,19 +273,20 @@ impl Overlay {
         ways.chain(self.routes.keys().map(|to| Part::Route(None, *to))).collect()
     }
 
-    /// The containers on those nodes.
+    /// Returns the addresses of the containers on the given nodes.
     pub(crate) fn on(&self, nodes: &BTreeSet<Ipv4Addr>) -> BTreeSet<IpAddr> {
         let on = self.routes.iter().filter(|(_, (node, _))| nodes.contains(node));
         on.map(|(address, _)| *address).collect()
     }
 
-    /// This node's address, and the marks of packets that go to another by the device.
+    /// Returns this node's address and, for each peer, the mark that routes packets to it through
+    /// the overlay.
     pub(crate) fn ways(&self) -> Option<(Ipv4Addr, BTreeMap<Ipv4Addr, u32>)> {
         let marks = self.marks.iter().filter(|(peer, _)| self.peers.contains(peer));
         Some((self.own?, marks.collect()))
     }
 
-    /// What the kernel refuses was told already.
+    /// Returns whether the last update failed, in which case the error was already reported.
     pub(crate) fn is_incomplete(&self) -> bool {
         self.incomplete
     }
@@ -301,10 +304,10 @@ impl Overlay {
                 return Ok(index);
             }
             if self.own.is_none() && source.is_some() && local(netlink, index).await? == source {
-                // It may have been left half made.
+                // The previous run may have configured it only partially.
                 bring_up(netlink, index, device).await?;
                 self.own = Some(own);
-                // What is not wanted any more of it is found by its routes.
+                // Load the existing routes so that obsolete ones are deleted.
                 self.routes = routes(netlink, index).await?;
                 return Ok(index);
             }
@@ -312,7 +315,7 @@ impl Overlay {
         }
         self.own = None;
         self.forget_known();
-        let what = format!("make the VXLAN device {device}; does this kernel have VXLAN?");
+        let what = format!("create the VXLAN device {device} (requires kernel VXLAN support)");
         let mtu = link::mtu_of(netlink, own).await?.saturating_sub(OVERHEAD);
         let mut message = LinkVxlan::new(device, VNI)
             .port(PORT)
@@ -329,12 +332,13 @@ impl Overlay {
         Ok(index)
     }
 
-    /// It has failed before its device was up: somebody else may have the port.
+    /// Returns whether setup failed before the interface was up. Another process may then own the
+    /// overlay port.
     pub(crate) fn lacks_device(&self) -> bool {
         self.incomplete && self.own.is_none()
     }
 
-    /// Takes all of it away; nothing is wanted any more.
+    /// Removes the overlay and its state file.
     pub(crate) async fn remove(
         &mut self,
         netlink: &Handle,
@@ -357,9 +361,9 @@ async fn bring_up(netlink: &Handle, index: u32, device: &str) -> Result<(), Netw
     link::set_up(netlink, index, device).await
 }
 
-/// Which address the device sends from.
+/// Returns the source address of the VXLAN interface.
 async fn local(netlink: &Handle, index: u32) -> Result<Option<Ipv4Addr>, NetworkError> {
-    let what = || NetworkError::netlink("look at the VXLAN device");
+    let what = || NetworkError::netlink("inspect the VXLAN device");
     let mut found = netlink.link().get().match_index(index).execute();
     let Some(message) = found.try_next().await.map_err(what())? else { return Ok(None) };
     let infos = message.attributes.into_iter().find_map(|attribute| match attribute {

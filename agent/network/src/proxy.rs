@@ -1,10 +1,10 @@
-//! The node's proxy serves packets where the kernel's rules can't: names for containers ([`crate::proxy::dns`]);
-//! published ports on loopback, for the node's own processes and for IPv6 clients of networks without it; and
-//! those whose connections begin with a header.
+//! The userspace proxy, which serves what firewall rules cannot: container DNS
+//! ([`crate::proxy::dns`]), and published ports for loopback, host processes, IPv6 clients of
+//! IPv4-only networks and the PROXY protocol.
 //!
-//! It is a process of its own that outlives the agent, as containers' shims do ([`process`] is its side). Here
-//! is the agent's: it opens the listening sockets, holds each beside the process, so that none is closed when
-//! either ends, and tells the process all that it goes by, whole at each change.
+//! The proxy is a separate process ([`process`]) that outlives the agent, like a container shim.
+//! This module is the agent's side. It opens the listening sockets and keeps a copy of each, so
+//! that they stay open if either process exits. It sends the full configuration on every change.
 
 mod config;
 mod control_conn;
@@ -47,46 +47,49 @@ use supervisor::Keeper;
 pub(crate) use udp_socket::sender;
 
 const OWN_PROGRAM: &str = "/proc/self/exe";
-/// `argv[0]` of the process.
+/// `argv[0]` of the proxy process.
 const NAME: &str = "shoal-proxy";
-/// Whoever waits for the process to know something goes on after this: it starts anew by itself.
+/// How long to wait for the proxy to acknowledge a configuration. The supervisor restarts a hung
+/// proxy independently.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What a proxy works with.
+/// Options for starting the proxy.
 #[derive(Clone)]
 pub(crate) struct Setup {
-    /// What its process executes.
+    /// Executable of the proxy process.
     pub(crate) program: PathBuf,
-    /// A folder of its own, gone after a reboot.
+    /// Private runtime directory. Must not survive a reboot.
     pub(crate) dir: PathBuf,
-    /// Where the host's resolvers stand.
+    /// Path to the host's resolv.conf.
     pub(crate) resolv_conf: PathBuf,
-    /// What the names of containers' devices begin with.
+    /// Name prefix of the containers' veth interfaces.
     pub(crate) devices: String,
 }
 
-/// The agent's side.
+/// The agent's handle to the proxy.
 pub(crate) struct Proxy {
     setup: Setup,
     sockets: Sockets,
-    /// Ports that are held for somebody, also while the desired state does not lead there.
+    /// Ports reserved by each owner, kept open even while they are not in the desired state.
     claims: BTreeMap<String, BTreeSet<Place>>,
-    /// Ports of the desired state.
+    /// Published ports in the desired state, with their backends.
     ports: BTreeMap<Place, Choice>,
-    /// Where names are answered.
+    /// DNS listening addresses.
     gateways: BTreeSet<Place>,
-    /// The ports for it at gateways where somebody else has the usual one; none: nowhere.
+    /// Fallback DNS port of each gateway whose default port is in use. `None` if no port could be
+    /// opened.
     moved: BTreeMap<IpAddr, Option<u16>>,
-    /// Ports lead to containers of other nodes.
+    /// Whether any port forwards to a container on another node.
     leads_elsewhere: bool,
     names: Arc<[u8]>,
-    /// A state was applied: until then everything stays as the agent before this one has left it.
+    /// Whether a desired state has been applied. Until then, the previous agent's configuration is
+    /// left untouched.
     is_settled: bool,
     config: watch::Sender<Arc<Config>>,
     done: watch::Receiver<u64>,
 }
 
-/// That the process goes by what it was told last, which it may not yet.
+/// A pending confirmation that the proxy has applied the latest configuration.
 #[must_use]
 pub(crate) struct Acknowledgement {
     number: u64,
@@ -94,25 +97,27 @@ pub(crate) struct Acknowledgement {
 }
 
 impl Acknowledgement {
-    /// Waits for it.
+    /// Waits for the confirmation. Logs an error on timeout.
     pub(crate) async fn received(mut self) {
         let received = self.done.wait_for(|done| *done >= self.number);
         if tokio::time::timeout(PATIENCE, received).await.is_err() {
-            tracing::error!("the proxy does not answer: it knows nothing of the last changes yet");
+            tracing::error!("timed out waiting for the proxy to apply the latest configuration");
         }
     }
 }
 
 impl Proxy {
-    /// Takes over what an agent before this one has left.
+    /// Starts the supervisor and adopts the process and sockets of a previous agent.
     ///
     /// # Errors
-    /// Its folder can't be made, or the agent's program can't be looked at.
+    ///
+    /// Returns an error if the runtime directory cannot be created or the agent's executable cannot
+    /// be inspected.
     pub(crate) async fn open(setup: Setup) -> Result<Self, NetworkError> {
-        // Who gets at the process's socket tells it where connections go.
+        // Keep the directory private: access to the control socket allows redirecting connections.
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&setup.dir);
         made.map_err(NetworkError::io(&setup.dir))?;
-        // Each socket is a file of the agent's too.
+        // Raise the descriptor limit, because the agent also holds every listening socket.
         fd_quota::limit();
         let (config, hears) = watch::channel(Arc::default());
         let (does, done) = watch::channel(0);
@@ -134,7 +139,8 @@ impl Proxy {
         })
     }
 
-    /// Opens ports for a task that is about to start, or finds who has them.
+    /// Binds the ports of a task that is about to start. On failure, releases all of the owner's
+    /// claims.
     pub(crate) fn claim(
         &mut self,
         owner: &str,
@@ -142,13 +148,13 @@ impl Proxy {
     ) -> Result<(), NetworkError> {
         let claimed = self.claim_more(owner, ports);
         if claimed.is_err() {
-            // Nobody waits for what was open for a moment.
+            // No need to wait for ports that were only briefly open.
             let _ = self.release(owner);
         }
         claimed
     }
 
-    /// The same beside what it has claimed: a refusal leaves that as it is.
+    /// Binds additional ports for `owner`. On failure, existing claims are kept.
     pub(crate) fn claim_more(
         &mut self,
         owner: &str,
@@ -156,7 +162,7 @@ impl Proxy {
     ) -> Result<(), NetworkError> {
         for port in ports.iter().filter(|port| port.published != 0) {
             let opened = match self.listen(port) {
-                // Who had it before goes when the desired state says so.
+                // The conflicting socket is ours and is closed when it leaves the desired state.
                 Err(error)
                     if error.kind() == io::ErrorKind::AddrInUse && self.is_open_elsewhere(port) =>
                 {
@@ -164,29 +170,31 @@ impl Proxy {
                 }
                 opened => opened.map_err(|error| refusal(port, error))?,
             };
-            // One that all nodes open is the desired state's, which may change it while its tasks run.
+            // Ingress ports belong to the desired state, which can change them while tasks run.
             if let Some(place) = opened.filter(|_| port.mode == PortMode::Host) {
                 self.claims.entry(owner.to_owned()).or_default().insert(place);
             }
         }
-        // Until they lead somewhere, who connects is told so at once.
+        // Hand the sockets to the proxy so that clients fail fast until there are backends.
         let _ = self.tell();
         Ok(())
     }
 
-    /// At another address it is open for somebody, and so no program of the host's has it.
+    /// Returns whether the proxy has the same port open on some address, so that a conflict is not
+    /// with a host process.
     fn is_open_elsewhere(&self, port: &PublishedPort) -> bool {
         let mut open = self.sockets.all().filter(|(place, _)| !self.gateways.contains(*place));
         open.any(|(place, _)| place.is_port(port.protocol, port.published))
     }
 
-    /// Gives claimed ports up; those that the desired state has stay open. Whether any is closed now.
+    /// Releases the ports claimed by `owner`. Ports in the desired state stay open. Returns whether
+    /// any socket was closed.
     pub(crate) fn release(&mut self, owner: &str) -> (bool, Acknowledgement) {
         self.claims.remove(owner);
         (self.close_unused(), self.tell())
     }
 
-    /// Follows the desired state; returns what could not be opened.
+    /// Applies the desired state and returns errors for the ports that could not be opened.
     pub(crate) async fn apply(
         &mut self,
         desired: &Desired,
@@ -196,14 +204,15 @@ impl Proxy {
         let mut errors = self.open_ports(desired);
         self.correct_claims(desired);
         if self.close_unused() && !errors.is_empty() {
-            // A port at one address and the same at all can't be open together. The process had the one before open too.
+            // Specific and wildcard binds of one port conflict. Retry once the proxy has closed its
+            // copy of the old socket.
             self.tell().received().await;
             errors = self.open_ports(desired);
         }
         (errors, self.tell())
     }
 
-    /// Ports that are open and lead nowhere.
+    /// Returns the open ports that have no backends.
     pub(crate) fn idle_ports(&self) -> BTreeSet<OwnPort> {
         let leads = |place: &Place| {
             self.ports.get(place).is_some_and(|choice| !choice.endpoints.is_empty())
@@ -213,7 +222,8 @@ impl Proxy {
         idle.map(|place| place.port()).collect()
     }
 
-    /// Where the state leads to somebody, it says which ports that has: they may have changed since it started.
+    /// Drops claims of local endpoints on ports that are no longer published. Ports can change
+    /// after a task starts.
     fn correct_claims(&mut self, desired: &Desired) {
         let Self { claims, ports, .. } = self;
         let endpoints = desired.services.iter().flat_map(|service| &service.endpoints);
@@ -234,9 +244,9 @@ impl Proxy {
                     Some(port)
                 }
                 Err(error) => {
-                    // It is tried again and again.
+                    // This is retried periodically, so log only the first failure.
                     if before.get(&gateway) != Some(&None) {
-                        tracing::error!(%gateway, %error, "nobody answers names on its network yet");
+                        tracing::error!(%gateway, %error, "cannot listen for DNS queries on the gateway address; will retry");
                     }
                     None
                 }
@@ -248,12 +258,13 @@ impl Proxy {
         self.names = encoded(&dns::Names::of(desired, &self.setup.resolv_conf));
     }
 
-    /// Gateways that have not the usual port for names, each with the one that it has, if any.
+    /// Returns the gateways that do not use the default DNS port, each with its fallback port, if
+    /// any.
     pub(crate) fn moved(&self) -> &BTreeMap<IpAddr, Option<u16>> {
         &self.moved
     }
 
-    /// Ends the process, and what clients have open by it.
+    /// Stops all proxy processes and closes their client connections.
     pub(crate) async fn end(&mut self) {
         self.claims.clear();
         let (_, acknowledgement) = self.apply(&Desired::default()).await;
@@ -295,14 +306,15 @@ impl Proxy {
         errors
     }
 
-    /// None for what the process has no part in.
+    /// Opens the socket for a published port. Returns `None` if the proxy does not serve it on this
+    /// node.
     fn listen(&mut self, port: &PublishedPort) -> io::Result<Option<Place>> {
-        // The firewall alone serves SCTP.
+        // SCTP is forwarded only by firewall rules.
         if port.protocol == Protocol::Sctp {
             return Ok(None);
         }
         match self.sockets.listen(port.protocol, port.host_ip, port.published) {
-            // A service's port at one address is open on the node that has the address, wherever its tasks are.
+            // An ingress port with a host IP is opened only on the node that has that address.
             Err(error)
                 if error.kind() == io::ErrorKind::AddrNotAvailable
                     && port.mode == PortMode::Ingress =>
@@ -313,7 +325,7 @@ impl Proxy {
         }
     }
 
-    /// Whether there was anything to close.
+    /// Closes unused sockets and returns whether there were any.
     fn close_unused(&mut self) -> bool {
         let Self { sockets, claims, ports, gateways, is_settled, .. } = self;
         let is_used = |place: &Place| {
@@ -351,7 +363,7 @@ impl Proxy {
     }
 }
 
-/// With who has it, which takes a look at all processes.
+/// Converts a bind error. For a conflict, scans all processes to identify the port's owner.
 fn refusal(port: &PublishedPort, source: io::Error) -> NetworkError {
     let PublishedPort { protocol, published, host_ip, .. } = *port;
     match source.kind() {

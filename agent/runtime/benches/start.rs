@@ -1,8 +1,10 @@
-//! How long a container takes from the request to the exec of its command, without images, network
-//! and API: beside a bare prototype that makes the same kernel objects in one process and keeps
-//! nothing (no shim, no log, no record of the exit, no errors that say why). Interleaved; medians.
+//! Benchmarks container start latency from request to exec, excluding images, networking and the
+//! API.
+//!
+//! The baseline is a minimal prototype that creates the same kernel objects without a shim, log,
+//! exit record or error reporting. Runs are interleaved, and medians are reported.
 
-#![allow(unsafe_code)] // the prototype is bare system calls
+#![allow(unsafe_code)] // The prototype uses raw system calls.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use std::ffi::CString;
@@ -17,7 +19,7 @@ use shoal_runtime::spec::{self, ContainerOptions};
 use shoal_runtime::{CreateRequest, LogConfig, Rootfs, Runtime, RuntimeConfig};
 
 const RUNS: usize = 60;
-/// As long as the default profile's program on x86_64.
+/// Number of BPF instructions in the default seccomp profile on x86_64.
 const FILTER: usize = 500;
 
 fn main() {
@@ -91,7 +93,7 @@ fn by_runtime(runtime: &Runtime, image: &Path, layer: &Path) -> f64 {
     time
 }
 
-/// `/sys/fs/cgroup` or what is mounted below it.
+/// Returns the cgroup v1 mount points and the cgroup v2 mount point, if any.
 fn hierarchies() -> (Vec<PathBuf>, Option<PathBuf>) {
     let top = Path::new("/sys/fs/cgroup");
     if top.join("cgroup.controllers").exists() {
@@ -134,8 +136,8 @@ fn by_prototype(image: &Path, layer: &Path, parent: &str) -> f64 {
     let tasks: Vec<PathBuf> = v1.iter().map(|root| group(root).join("tasks")).collect();
     let v2 = v2.map(|root| File::open(group(&root)).unwrap());
     let mut pipe = [0; 2];
-    // SAFETY: plain system calls on values that live as long as the calls; the child of a process
-    // with one thread goes on as if it were alone, and execs or exits.
+    // SAFETY: all arguments outlive the system calls. The process is single-threaded, so the child
+    // can safely run until it execs or exits.
     let child = unsafe {
         assert_eq!(libc::pipe2(pipe.as_mut_ptr(), libc::O_CLOEXEC), 0);
         let mut args: libc::clone_args = std::mem::zeroed();
@@ -158,13 +160,13 @@ fn by_prototype(image: &Path, layer: &Path, parent: &str) -> f64 {
         assert!(child > 0);
         child as libc::pid_t
     };
-    // SAFETY: the descriptor is new and ours. It closes with the exec.
+    // SAFETY: the descriptor was just created and has no other owner. The write end closes on exec.
     let mut end = unsafe { File::from_raw_fd(pipe[0]) };
     let mut message = Vec::new();
     end.read_to_end(&mut message).unwrap();
     let time = started.elapsed().as_secs_f64() * 1000.0;
     let mut status = 0;
-    // SAFETY: waits for a child of ours.
+    // SAFETY: `child` is a child of this process, and `status` is valid for writes.
     unsafe { libc::waitpid(child, &raw mut status, 0) };
     assert_eq!(status, 0, "the prototype failed");
     for group in groups {
@@ -173,14 +175,17 @@ fn by_prototype(image: &Path, layer: &Path, parent: &str) -> f64 {
     time
 }
 
+/// Sets up the container and executes `/bin/true`.
+///
 /// # Safety
-/// In a child that shares no memory.
+///
+/// Must be called in a child process that shares no memory with its parent.
 unsafe fn be_the_container(tasks: &[PathBuf], root: &Path, options: &str) -> ! {
     let text = |text: &str| CString::new(text).unwrap();
     let mount = |source: &str, target: &Path, kind: &str, flags: libc::c_ulong, data: &str| {
         let target = text(target.to_str().unwrap());
         let (source, kind, data) = (text(source), text(kind), text(data));
-        // SAFETY: all are C strings.
+        // SAFETY: all pointers are valid C strings.
         let done = unsafe {
             libc::mount(
                 source.as_ptr(),
@@ -197,7 +202,7 @@ unsafe fn be_the_container(tasks: &[PathBuf], root: &Path, options: &str) -> ! {
     }
     let private = libc::MS_REC | libc::MS_PRIVATE;
     let plain = libc::MS_NOSUID | libc::MS_NOEXEC | libc::MS_NODEV;
-    // SAFETY: plain system calls on C strings.
+    // SAFETY: all pointers are null or valid C strings.
     unsafe {
         libc::unshare(libc::CLONE_NEWCGROUP);
         libc::mount(null(), c"/".as_ptr(), null(), private, null());
@@ -215,7 +220,7 @@ unsafe fn be_the_container(tasks: &[PathBuf], root: &Path, options: &str) -> ! {
     mount("sysfs", &root.join("sys"), "sysfs", plain | libc::MS_RDONLY, "");
     for (name, minor) in [("null", 3), ("zero", 5), ("full", 7), ("random", 8), ("urandom", 9)] {
         let path = text(root.join("dev").join(name).to_str().unwrap());
-        // SAFETY: a C string.
+        // SAFETY: `path` is a valid C string.
         unsafe { libc::mknod(path.as_ptr(), libc::S_IFCHR | 0o666, libc::makedev(1, minor)) };
     }
     let allow = libc::sock_filter { code: 0x06, jt: 0, jf: 0, k: 0x7fff_0000 };
@@ -225,7 +230,7 @@ unsafe fn be_the_container(tasks: &[PathBuf], root: &Path, options: &str) -> ! {
     let here = text(root.to_str().unwrap());
     let (name, end) = (c"/bin/true", null());
     let args = [name.as_ptr(), end];
-    // SAFETY: C strings, and a program that lives through the call.
+    // SAFETY: the C strings and the BPF program outlive the calls.
     unsafe {
         assert_eq!(libc::chdir(here.as_ptr()), 0);
         assert_eq!(libc::syscall(libc::SYS_pivot_root, c".".as_ptr(), c".".as_ptr()), 0);

@@ -1,7 +1,9 @@
-//! The host's emulators of other processors, such as `qemu-user-static`. By a rule with the flag `F` the kernel runs the
-//! host's own file for a container's foreign program (binfmt_misc(5)), and shows it there as `/proc/PID/exe`, to be made
-//! set-uid or written (as in CVE-2019-5736). So each such rule is registered anew, as it is, with its file opened by a
-//! read-only mount.
+//! Protects the host's binfmt_misc emulators, such as `qemu-user-static`, from containers.
+//!
+//! For a rule with the `F` flag, the kernel runs the host's interpreter file inside the container
+//! (binfmt_misc(5)). The container can reach it through `/proc/PID/exe` and overwrite it or make it
+//! setuid, as in CVE-2019-5736. Each such rule is therefore registered again with its interpreter
+//! opened through a read-only mount.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
@@ -17,55 +19,57 @@ use nix::sched::{CloneFlags, unshare};
 use crate::sys::{attach_mount, clone_mount, restrict_mount};
 
 const RULES: &str = "/proc/sys/fs/binfmt_misc";
-/// In a rule's mode, where it means nothing to the kernel: that has been done, by whatever agent. One that is registered by
-/// somebody else has none.
+/// A mode bit, ignored by the kernel, that marks a rule as protected by an agent. Rules registered
+/// by other programs lack it.
 const DONE: u32 = libc::S_ISVTX;
-/// The name of a rule's double, which is in force while that is away.
+/// The name of the temporary rule that stays active while a rule is being replaced.
 const DOUBLE: &str = "shoal-meanwhile";
 
-/// Rules that were looked at and stay as they are, by inode.
+/// The inodes of the rules that have already been examined.
 static LEFT: Mutex<Vec<u64>> = Mutex::new(Vec::new());
 
-/// Looks at the rules that have come since the last time. Those that can't be protected are warned of, once.
+/// Protects the binfmt_misc rules that were added since the last call. Warns once about each rule
+/// that cannot be protected.
 pub fn protect_emulators() {
     let mut left = LEFT.lock().unwrap_or_else(PoisonError::into_inner);
     let rules = fs::read_dir(RULES).into_iter().flatten().flatten();
     let found = rules.filter_map(|rule| Some((rule.path(), rule.metadata().ok()?)));
     let found: Vec<_> = found.filter(|(_, found)| found.mode() & DONE == 0).collect();
     left.retain(|inode| found.iter().any(|(_, found)| found.ino() == *inode));
-    // The newest are listed first, and are asked first: so they shall be afterwards.
+    // The newest rules are listed and matched first. Iterate in reverse to preserve that order.
     for (path, found) in found.iter().rev() {
         if left.contains(&found.ino()) {
             continue;
         }
-        // One that is disabled may be enabled later.
+        // Do not record a disabled rule, because it may be enabled later.
         let text = fs::read_to_string(path).unwrap_or_default();
         if text.starts_with("disabled") {
             continue;
         }
         match Rule::parse(&text).map_or(Ok(()), |rule| rule.protect(path)) {
             Ok(()) => {}
-            // Nobody changes it now, but that may end.
+            // The file is read-only for now, so check again next time.
             Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => continue,
             Err(error) => tracing::warn!(
                 rule = %path.display(), %error,
-                "a container's root can change the file that this rule of binfmt_misc runs"
+                "cannot protect the interpreter of this binfmt_misc rule; root in a container \
+                 can modify it"
             ),
         }
         left.push(found.ino());
     }
 }
 
-/// One that holds its interpreter open.
+/// A binfmt_misc rule with the `F` flag, which holds its interpreter open.
 #[derive(Debug, PartialEq, Eq)]
 struct Rule {
     interpreter: PathBuf,
-    /// What follows its name when it is registered.
+    /// The fields that follow the name in the registration string.
     fields: [String; 6],
 }
 
 impl Rule {
-    /// Of its file; none for any other rule or file.
+    /// Parses a rule file. Returns `None` unless it is a rule with the `F` flag.
     fn parse(text: &str) -> Option<Self> {
         let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name));
         let (interpreter, flags) = (field("interpreter ")?, field("flags: ")?);
@@ -81,13 +85,15 @@ impl Rule {
         flags.contains('F').then(|| Self { interpreter: interpreter.into(), fields })
     }
 
-    /// In a thread with mounts of its own, where the interpreter's path leads to the same file, read-only.
+    /// Registers the rule again from a thread whose private mount namespace has the interpreter
+    /// mounted read-only.
     fn protect(&self, path: &Path) -> io::Result<()> {
-        // The kernel lets nobody write to what a rule holds. One that a container has registered holds a file of that one's.
+        // ETXTBSY indicates that the rule holds the file at this path. A rule registered by a
+        // container holds that container's file instead.
         match File::options().write(true).open(&self.interpreter) {
             Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => {}
             Err(error) => return Err(error),
-            Ok(_) => return Err(io::Error::other("another file is at its interpreter's path")),
+            Ok(_) => return Err(io::Error::other("the file at the interpreter path is not the file that the rule uses")),
         }
         let apart = || {
             unshare(CloneFlags::CLONE_NEWNS)?;
@@ -110,19 +116,19 @@ impl Rule {
         };
         let register = |path: &Path| {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
-            // The first character parts the fields.
+            // The first character is the field separator.
             let line = format!("\u{1f}{name}\u{1f}{}", self.fields.join("\u{1f}"));
             write(&path.with_file_name("register"), &line)?;
             fs::set_permissions(path, Permissions::from_mode(0o644 | DONE))
         };
-        // Against other agents of this host. Logins can't open it.
+        // Lock out other agents on this host. Unprivileged users cannot open this file.
         let alone = File::options().write(true).open(path.with_file_name("register"))?;
         alone.lock()?;
         if fs::metadata(path)?.mode() & DONE != 0 {
             return Ok(());
         }
         let double = path.with_file_name(DOUBLE);
-        // An agent that was killed may have left one.
+        // A killed agent may have left its temporary rule behind.
         let _ = write(&double, "-1");
         register(&double)?;
         write(path, "-1")?;
@@ -136,13 +142,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rule_is_registered_as_the_kernel_shows_it() {
+    fn parses_rule_into_registration_fields() {
         let fields = |text: &str| Rule::parse(text).map(|rule| rule.fields.join(":"));
         let magic = "enabled\ninterpreter /bin/qemu\nflags: POF\noffset 2\nmagic 7f45\nmask fffe\n";
         assert_eq!(fields(magic).unwrap(), r"M:2:\x7f\x45:\xff\xfe:/bin/qemu:POF");
         let extension = "enabled\ninterpreter /bin/java\nflags: F\nextension .jar\n";
         assert_eq!(fields(extension).unwrap(), "E::jar::/bin/java:F");
-        assert_eq!(fields(&magic.replace("POF", "PO")), None, "it is the container's own file");
+        assert_eq!(fields(&magic.replace("POF", "PO")), None, "without the F flag the interpreter comes from the container");
         assert_eq!(fields("enabled\n"), None);
     }
 }

@@ -1,5 +1,5 @@
-//! Control groups: one for each container, below a parent of the agent's own, in whatever
-//! hierarchies the host has (cgroups(7)): v2 alone, v1, or v1 with an empty v2 beside it (hybrid).
+//! Manages one cgroup per container under the agent's parent cgroup. Supports v2, v1 and hybrid
+//! hosts (cgroups(7)).
 
 mod device;
 mod limits;
@@ -21,14 +21,14 @@ pub(crate) use tree::kill;
 use crate::error::RuntimeError;
 pub use usage::{DeviceUsage, Usage};
 
-/// Which hierarchies the host has.
+/// The host's cgroup setup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CgroupMode {
-    /// One, with all controllers.
+    /// A unified hierarchy with all controllers.
     V2,
-    /// One for each controller.
+    /// One hierarchy per controller.
     V1,
-    /// As v1, and a v2 hierarchy without controllers.
+    /// v1 hierarchies plus a v2 hierarchy without controllers.
     Hybrid,
 }
 
@@ -49,9 +49,10 @@ pub(crate) struct Hierarchy {
     /// v1 controllers; empty for v2 and for named hierarchies.
     pub(crate) controllers: Vec<String>,
     pub(crate) v2: bool,
-    /// A v2 hierarchy that decides on limits. Beside v1 it has at most some odd controller.
+    /// Whether this is a v2 hierarchy that enforces resource limits. On hybrid hosts it has few or
+    /// no controllers.
     in_charge: bool,
-    /// It says which devices can be opened; v2 needs no controller for that.
+    /// Whether this hierarchy controls device access. v2 needs no controller for that.
     rules_devices: bool,
 }
 
@@ -66,14 +67,14 @@ const CONTROLLERS: [&str; 11] = [
     "cpu", "cpuacct", "cpuset", "memory", "devices", "freezer", "blkio", "pids", "net_cls",
     "net_prio", "hugetlb",
 ];
-/// For deleting a group whose processes are still being reaped.
+/// How long to retry removing a cgroup whose processes are still being reaped.
 const BUSY_PATIENCE: Duration = Duration::from_secs(5);
-/// For all processes to stand still.
+/// How long to wait for all processes to freeze.
 const FREEZE_PATIENCE: Duration = Duration::from_secs(10);
 
 impl Cgroups {
-    /// Finds what is mounted. `parent` is the group, from each hierarchy's root, that all
-    /// containers' groups are made in.
+    /// Detects the mounted hierarchies. `parent` is the cgroup, relative to each hierarchy's root,
+    /// under which container cgroups are created.
     pub(crate) fn detect(parent: &str) -> Result<Self, RuntimeError> {
         let mounts =
             MountTable::read().map_err(RuntimeError::io("read", Path::new(MountTable::FILE)))?;
@@ -88,7 +89,8 @@ impl Cgroups {
                 "no cgroup hierarchy is mounted; mount cgroup2 on /sys/fs/cgroup".to_owned(),
             ));
         }
-        // Alone it is, whatever controllers the agent's own part of it has been given.
+        // On a v2-only host the hierarchy enforces limits, whichever controllers are delegated to
+        // it.
         let is_alone = hierarchies.iter().all(|hierarchy| hierarchy.v2);
         let has_devices = hierarchies.iter().any(|hierarchy| hierarchy.rules_devices);
         for one in hierarchies.iter_mut().filter(|hierarchy| hierarchy.v2) {
@@ -96,10 +98,11 @@ impl Cgroups {
                 is_alone || ["memory", "cpu"].iter().any(|name| offers(&one.mount, name));
             one.rules_devices = one.in_charge || !has_devices;
         }
-        // Containers would open the host's disks.
+        // Without device control, containers could open the host's disks.
         if !hierarchies.iter().any(|hierarchy| hierarchy.rules_devices) {
             return Err(RuntimeError::Invalid(
-                "no cgroup hierarchy can keep containers from devices; mount cgroup2, or v1's devices, in /sys/fs/cgroup"
+                "no cgroup hierarchy can restrict device access; mount cgroup2 or the v1 devices \
+                 controller under /sys/fs/cgroup"
                     .to_owned(),
             ));
         }
@@ -119,8 +122,7 @@ impl Cgroups {
         &self.hierarchies
     }
 
-    /// Makes the container's group in every hierarchy and sets its limits. On an error, nothing
-    /// of it remains.
+    /// Creates the container's cgroup in every hierarchy and sets its limits. Cleans up on error.
     pub(crate) fn create(
         &self,
         id: &str,
@@ -130,7 +132,7 @@ impl Cgroups {
         let group = self.group(id, parent);
         let made = self.make(&group, limits);
         if made.is_err() {
-            // The first error tells more than one from cleaning up.
+            // Report the original error rather than a cleanup error.
             let _ = group.delete();
         }
         made.map(|()| group)
@@ -151,7 +153,8 @@ impl Cgroups {
         Ok(())
     }
 
-    /// The container's group, which may not exist, in one of somebody else's; empty: in the agent's.
+    /// Returns a handle to a container's cgroup, which may not exist. An empty `parent` selects the
+    /// agent's parent cgroup.
     pub(crate) fn group(&self, id: &str, parent: &str) -> Group {
         let parent = if parent.is_empty() { &self.parent } else { parent.trim_matches('/') };
         let path = |hierarchy: &Hierarchy| hierarchy.mount.join(parent).join(id);
@@ -161,7 +164,7 @@ impl Cgroups {
         }
     }
 
-    /// The containers that have a group in any hierarchy.
+    /// Returns the IDs of the containers that have a cgroup in any hierarchy.
     pub(crate) fn names(&self) -> Vec<String> {
         let mut names = Vec::new();
         for hierarchy in &self.hierarchies {
@@ -174,17 +177,17 @@ impl Cgroups {
         names
     }
 
-    /// Takes the parent away when no container is left in it.
+    /// Removes the parent cgroup if it is empty.
     pub(crate) fn remove_parent(&self) {
         for hierarchy in &self.hierarchies {
-            // Not there, or in use by a container: both are fine.
+            // The cgroup may be missing or still in use.
             let _ = fs::remove_dir(hierarchy.mount.join(&self.parent));
         }
     }
 }
 
 fn hierarchy(MountEntry { root, place, kind, options, .. }: &MountEntry) -> Option<Hierarchy> {
-    // Bind mounts of single groups, as inside containers, are not hierarchies to work in.
+    // Skip bind mounts of individual cgroups, as found inside containers.
     if root != Path::new("/") || !place.starts_with("/sys/fs/cgroup") {
         return None;
     }
@@ -211,14 +214,15 @@ fn hierarchy(MountEntry { root, place, kind, options, .. }: &MountEntry) -> Opti
     }
 }
 
-/// v2 hands controllers down one level at a time; what a level lacks stays unset.
+/// Enables the available v2 controllers on each ancestor of `path`. They must be delegated one
+/// level at a time.
 fn enable_controllers(root: &Path, path: &Path) -> Result<(), RuntimeError> {
     let Ok(below) = path.strip_prefix(root) else { return Ok(()) };
     let mut level = root.to_owned();
     for part in below.parent().into_iter().flat_map(Path::components) {
         enable_at(&level);
         level.push(part);
-        // Another container's start may make it at the same time.
+        // Another container may be creating this level concurrently.
         fs::create_dir_all(&level).map_err(RuntimeError::io("create cgroup", &level))?;
     }
     enable_at(&level);
@@ -230,16 +234,18 @@ fn enable_at(level: &Path) {
     let names: Vec<String> = available.split_whitespace().map(|name| format!("+{name}")).collect();
     let file = level.join("cgroup.subtree_control");
     match fs::write(&file, names.join(" ")) {
-        // A group with processes of its own hands on none but "threaded" ones, and with those the groups below it take
-        // no containers any more (cgroups(7), "Thread mode").
+        // A cgroup with processes can delegate only threaded controllers. Enabling those would
+        // prevent its children from holding containers (cgroups(7), "Thread mode").
         Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {}
-        // One that can't be enabled here only makes limits of its kind fail, which is reported.
+        // Enable the controllers individually. A missing controller is reported when a limit needs
+        // it.
         Err(_) => names.iter().for_each(|name| drop(fs::write(&file, name))),
         Ok(()) => {}
     }
 }
 
-/// A v1 cpuset starts empty, and takes no process until it has CPUs and memory nodes.
+/// Copies CPUs and memory nodes from the parent. A v1 cpuset starts empty and accepts no processes
+/// until they are set.
 fn inherit_cpuset(root: &Path, path: &Path) -> Result<(), RuntimeError> {
     let Ok(below) = path.strip_prefix(root) else { return Ok(()) };
     let mut level = root.to_owned();
@@ -259,7 +265,7 @@ fn inherit_cpuset(root: &Path, path: &Path) -> Result<(), RuntimeError> {
     Ok(())
 }
 
-/// A container's group in all hierarchies.
+/// A container's cgroup across all hierarchies.
 #[derive(Debug, Clone)]
 pub(crate) struct Group {
     paths: Vec<(Hierarchy, PathBuf)>,
@@ -267,19 +273,19 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    /// The v1 files through which a process with one thread moves itself, by writing 0. Moving
-    /// another process, or a whole one through cgroup.procs, makes the kernel wait for all CPUs.
+    /// Returns the v1 `tasks` files, which a single-threaded process writes 0 to in order to join.
+    /// Moving another process or using cgroup.procs makes the kernel synchronize all CPUs.
     pub(crate) fn tasks_files(&self) -> Vec<PathBuf> {
         let v1 = self.paths.iter().filter(|(hierarchy, _)| !hierarchy.v2);
         v1.map(|(_, path)| path.join("tasks")).collect()
     }
 
-    /// The group in the v2 hierarchy, where there is one: processes are cloned into it.
+    /// Returns the v2 cgroup into which processes are cloned, if there is one.
     pub(crate) fn v2(&self) -> Option<PathBuf> {
         self.paths.iter().find(|(hierarchy, _)| hierarchy.v2).map(|(_, path)| path.clone())
     }
 
-    /// The file that counts the processes killed for want of memory.
+    /// Returns the file that counts OOM kills.
     pub(crate) fn oom_file(&self) -> Option<PathBuf> {
         self.paths.iter().find_map(|(hierarchy, path)| match hierarchy.v2 {
             true if self.mode == CgroupMode::V2 => Some(path.join("memory.events")),
@@ -290,8 +296,8 @@ impl Group {
         })
     }
 
-    /// Stops or lets go all processes of the group. One that is in a long system call works on until that is over:
-    /// where not all stand still in time, none does.
+    /// Freezes or thaws all processes in the cgroup. A process in a long system call delays
+    /// freezing. On timeout, the cgroup is thawed again.
     pub(crate) fn freeze(&self, frozen: bool) -> Result<(), RuntimeError> {
         let Some((file, word, other)) = self.freezer() else {
             let why = "this host has no cgroup freezer: containers can't be paused";
@@ -301,14 +307,14 @@ impl Group {
         if !frozen {
             return say(other);
         }
-        // v2 tells it in another file (kernel's cgroup-v2.rst, "cgroup.freeze").
+        // v2 reports the state in a separate file (cgroup-v2.rst, "cgroup.freeze").
         let (told, done) = match word {
             "1" => (file.with_file_name("cgroup.events"), "frozen 1"),
             _ => (file.clone(), word),
         };
         let (until, mut pause) = (Instant::now() + FREEZE_PATIENCE, Duration::from_micros(100));
         while Instant::now() < until {
-            // Again: v1 can miss a process that has just been made.
+            // Repeat the write, because v1 can miss a newly forked process.
             say(word)?;
             if fs::read_to_string(&told).is_ok_and(|text| text.lines().any(|line| line == done)) {
                 return Ok(());
@@ -317,18 +323,18 @@ impl Group {
             pause = (pause * 2).min(Duration::from_millis(50));
         }
         say(other)?;
-        let why = "it can't be paused now: one of its processes does not come back from the kernel";
+        let why = "timed out pausing the container: one of its processes is blocked in the kernel";
         Err(RuntimeError::Invalid(why.to_owned()))
     }
 
     pub(crate) fn is_frozen(&self) -> bool {
         let Some((file, word, _)) = self.freezer() else { return false };
         let text = fs::read_to_string(file).unwrap_or_default();
-        // v1 says FREEZING until the last process has stopped.
+        // v1 reports FREEZING until the last process has stopped.
         text.trim() == word || text.trim() == "FREEZING"
     }
 
-    /// The freezer's file, and its words for stopped and running.
+    /// Returns the freezer's control file and the values that freeze and thaw it.
     fn freezer(&self) -> Option<(PathBuf, &'static str, &'static str)> {
         self.paths.iter().find_map(|(hierarchy, path)| {
             if hierarchy.controllers.iter().any(|name| name == "freezer") {
@@ -339,7 +345,7 @@ impl Group {
         })
     }
 
-    /// Sets further limits.
+    /// Updates the resource limits.
     pub(crate) fn update(&self, limits: &LinuxResources) -> Result<(), RuntimeError> {
         for (hierarchy, path) in &self.paths {
             limits::set(hierarchy, path, Some(limits))?;
@@ -347,12 +353,12 @@ impl Group {
         Ok(())
     }
 
-    /// What its processes use.
+    /// Returns the cgroup's resource usage.
     pub(crate) fn usage(&self) -> Usage {
         usage::read(&self.paths)
     }
 
-    /// Kills all that runs in the group, also what is paused.
+    /// Kills all processes in the cgroup, including frozen processes.
     pub(crate) fn kill(&self) -> io::Result<()> {
         kill(&self.paths.iter().map(|(_, path)| &**path).collect::<Vec<_>>())
     }
@@ -365,7 +371,7 @@ impl Group {
         pids
     }
 
-    /// Kills what is left in the group and takes it away; fine when it is not there.
+    /// Kills any remaining processes and removes the cgroup. Succeeds if it does not exist.
     pub(crate) fn delete(&self) -> Result<(), RuntimeError> {
         let until = Instant::now() + BUSY_PATIENCE;
         let mut pause = Duration::from_millis(1);
@@ -379,7 +385,7 @@ impl Group {
                     {
                         self.kill().map_err(RuntimeError::io("kill cgroup", path))?;
                         if !hierarchy.v2 {
-                            // What has left the v2 group.
+                            // Also kill processes that have left the v2 cgroup.
                             tree::kill_all(path).map_err(RuntimeError::io("kill cgroup", path))?;
                         }
                         // The kernel has no event for "the last process of a group is reaped".
@@ -399,7 +405,7 @@ fn write(path: &Path, file: &str, value: impl ToString) -> Result<(), RuntimeErr
     fs::write(&path, value.to_string()).map_err(RuntimeError::io("write", &path))
 }
 
-/// Whether a v2 group has a controller.
+/// Returns whether `controller` is available in a v2 cgroup.
 fn offers(path: &Path, controller: &str) -> bool {
     let all = fs::read_to_string(path.join("cgroup.controllers")).unwrap_or_default();
     all.split_whitespace().any(|name| name == controller)
@@ -420,7 +426,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn some_hierarchy_keeps_containers_from_devices() {
+    fn requires_a_hierarchy_with_device_control() {
         let ruling = |names: &[&str]| {
             let line = |name: &&str| {
                 let kind = if *name == "second" { "cgroup2" } else { "cgroup" };

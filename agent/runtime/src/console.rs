@@ -1,4 +1,4 @@
-//! The agent's end of a process's standard streams.
+//! The agent's side of a container process's standard streams.
 
 use std::io;
 use std::os::unix::net::UnixStream as StdStream;
@@ -9,39 +9,40 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use crate::exit::ExitStatus;
 use crate::shim_protocol::{self, stream};
 
-/// What comes from a process.
+/// An event received from a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ConsoleEvent {
-    /// Its standard output; a terminal's whole output.
+    /// Data from standard output, or all output if the process has a terminal.
     Stdout(Vec<u8>),
-    /// Its standard error.
+    /// Data from standard error.
     Stderr(Vec<u8>),
-    /// It has ended; nothing follows.
+    /// The process exited. This is the last event.
     Exited(ExitStatus),
 }
 
-/// What goes to a process.
+/// A message sent to a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ConsoleInput {
-    /// Its standard input.
+    /// Data for standard input.
     Data(Vec<u8>),
-    /// The end of its standard input, where that ends with whoever brought it.
+    /// Closes standard input, if it is configured to close with the attached client.
     Close,
-    /// The size of its terminal, in characters.
+    /// Resizes the terminal.
     Resize {
-        /// Across.
+        /// The width in characters.
         columns: u16,
-        /// Down.
+        /// The height in lines.
         rows: u16,
     },
-    /// An exec is to run on without its client. One whose client is gone without a word hangs up.
+    /// Lets an exec keep running without its client. Disconnecting without this message causes a
+    /// hangup.
     Detach,
 }
 
-/// Reads what comes from a process.
+/// Receives a process's output and exit status.
 pub struct ConsoleReader(OwnedReadHalf);
 
-/// Sends what goes to a process.
+/// Sends input to a process.
 pub struct ConsoleWriter(OwnedWriteHalf);
 
 pub(crate) fn split(connection: StdStream) -> io::Result<(ConsoleReader, ConsoleWriter)> {
@@ -52,11 +53,12 @@ pub(crate) fn split(connection: StdStream) -> io::Result<(ConsoleReader, Console
 }
 
 impl ConsoleReader {
-    /// The next event; none when the connection has ended without an exit: the shim was killed,
-    /// or cut this reader off because it was too slow.
+    /// Returns the next event, or `None` at the end of the connection. If no exit was received, the
+    /// shim was killed or dropped this reader for being too slow.
     ///
     /// # Errors
-    /// The connection breaks in the middle of an event.
+    ///
+    /// Fails if the connection breaks during an event or the event is malformed.
     pub async fn next(&mut self) -> io::Result<Option<ConsoleEvent>> {
         let mut head = [0; 5];
         match self.0.read_exact(&mut head).await {
@@ -80,10 +82,11 @@ impl ConsoleReader {
 }
 
 impl ConsoleWriter {
-    /// Sends it, when there is room for it.
+    /// Sends `input`, waiting if the socket buffer is full.
     ///
     /// # Errors
-    /// The connection has ended.
+    ///
+    /// Fails if the connection is closed.
     pub async fn send(&mut self, input: &ConsoleInput) -> io::Result<()> {
         match input {
             ConsoleInput::Data(bytes) => {

@@ -1,4 +1,4 @@
-//! The agent's handle on a process that an exec has started.
+//! The agent's handle to an exec process.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -7,7 +7,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::sys::Process;
 
-/// A process that an exec has started.
+/// A process started in a container by exec.
 #[derive(Debug)]
 pub struct ExecProcess {
     process: Process,
@@ -18,17 +18,18 @@ impl ExecProcess {
         Self { process }
     }
 
-    /// The host's number of it.
+    /// Returns the process's PID on the host.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.process.pid().unsigned_abs()
     }
 
-    /// Sends it a signal. One that ends programs goes to all of its process group, as from a
-    /// terminal: a shell would leave the command behind that it waits for.
+    /// Sends a signal. SIGHUP, SIGINT, SIGQUIT, SIGTERM and SIGCONT go to the whole process group,
+    /// as from a terminal, so that a shell does not leave its child behind.
     ///
     /// # Errors
-    /// It has ended, or there is no such signal.
+    ///
+    /// Fails if the process has exited or the signal is invalid.
     pub fn signal(&self, number: i32) -> io::Result<()> {
         let process = &self.process;
         if has_ended(process) {

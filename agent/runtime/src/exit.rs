@@ -1,18 +1,18 @@
-//! How a container ended, as its shim records it.
+//! The container exit status recorded by the shim.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// How a container ended.
+/// The exit status of a container process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExitStatus {
-    /// As a shell has it: 128 + signal for a process that a signal killed.
+    /// The exit code, which is 128 plus the signal number if a signal killed the process.
     pub code: i32,
-    /// The signal that killed it.
+    /// The signal that killed the process, if any.
     pub signal: Option<i32>,
-    /// The kernel killed a process of it for want of memory.
+    /// Whether the OOM killer killed a process in the container.
     pub oom_killed: bool,
-    /// When.
+    /// The time of the exit.
     pub finished_at: SystemTime,
 }
 
@@ -21,7 +21,7 @@ impl ExitStatus {
         dir.join("exit")
     }
 
-    /// `CODE SIGNAL OOM NANOSECONDS`
+    /// Encodes the status as `CODE SIGNAL OOM NANOSECONDS`.
     pub(crate) fn encode(&self) -> String {
         let since = self.finished_at.duration_since(UNIX_EPOCH).unwrap_or_default();
         let signal = self.signal.unwrap_or(0);

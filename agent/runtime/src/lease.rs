@@ -1,5 +1,5 @@
-//! Leases: a container may run until a time that whoever wants it has to put off again and again.
-//! A process beside its shim keeps the time, so that it is kept when the agent has died too.
+//! Container leases. A leased container is killed at a deadline unless the lease is renewed. A
+//! watchdog process next to the shim enforces it, even if the agent dies.
 
 use std::time::Duration;
 
@@ -8,19 +8,20 @@ use nix::time::{ClockId, clock_gettime};
 use crate::shim_protocol::{self, Request};
 use crate::{Runtime, RuntimeError};
 
-/// Time since the host's start, sleep included; nobody can set it.
+/// Returns the monotonic time since boot, including time spent suspended.
 #[must_use]
 pub fn uptime() -> Duration {
-    // The kernel has this clock since 2.6.39, and a process can always read it.
+    // CLOCK_BOOTTIME has existed since Linux 2.6.39, so this cannot fail.
     clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(Duration::MAX, Duration::from)
 }
 
 impl Runtime {
-    /// Lets the container run until `uptime` ([`uptime`]) says so; then it is killed. A container
-    /// without a lease runs for as long as it likes.
+    /// Sets the [`uptime`] at which the container is killed. A container without a lease has no
+    /// deadline.
     ///
     /// # Errors
-    /// The container is not there or has ended.
+    ///
+    /// Fails if the container does not exist or has exited.
     pub fn set_lease(&self, id: &str, until: Duration) -> Result<(), RuntimeError> {
         let millis = u64::try_from(until.as_millis()).unwrap_or(u64::MAX);
         match self.request(id, Request::Lease, &millis.to_le_bytes())? {

@@ -1,10 +1,10 @@
-//! OCI containers on Shoal's own code: namespaces, cgroups, mounts, seccomp, capabilities, exec,
-//! and the shim that keeps each of them.
+//! Shoal's OCI container runtime: namespaces, cgroups, mounts, seccomp, capabilities, exec and the
+//! per-container shim.
 //!
-//! A container is described by an OCI runtime spec ([`spec`] makes Docker's defaults) and lives
-//! in a folder of its own below the run folder. Its shim outlives the agent; [`Runtime::open`]
-//! finds again what an agent before this one has started. After a failure at any step nothing of
-//! the container remains.
+//! A container is described by an OCI runtime spec ([`spec`] provides Docker's defaults) and has
+//! its own subdirectory in the run directory. Shims outlive the agent, and [`Runtime::open`]
+//! recovers the containers of a previous agent. A failure at any step of creation is rolled back
+//! completely.
 
 mod launch;
 mod rootfs;
@@ -51,10 +51,11 @@ pub use rootfs::volume_populate::{Filling, VolumeFiles};
 pub use runtime::{Runtime, RuntimeConfig};
 pub use sys::{load_classifier, refuse_descriptors};
 
-/// Whether a profile can be put in force.
+/// Validates a seccomp profile.
 ///
 /// # Errors
-/// What is wrong with it.
+///
+/// Returns an error if the profile is invalid.
 pub fn check_seccomp(seccomp: &Seccomp) -> Result<(), RuntimeError> {
     match seccomp {
         Seccomp::Default | Seccomp::Unconfined => Ok(()),
@@ -62,30 +63,32 @@ pub fn check_seccomp(seccomp: &Seccomp) -> Result<(), RuntimeError> {
     }
 }
 
-/// Puts a seccomp profile in Docker's form in force for this process and all that it makes, for good. Only for one that
-/// can't gain rights any more (`PR_SET_NO_NEW_PRIVS`).
+/// Permanently applies a Docker-format seccomp profile to this process and its descendants.
+/// `PR_SET_NO_NEW_PRIVS` must already be set.
 ///
 /// # Errors
-/// What is wrong with it, or the kernel has no such filters.
+///
+/// Fails if the profile is invalid or the kernel does not support seccomp filters.
 pub fn confine(profile: &str) -> Result<(), RuntimeError> {
-    let what = "put a seccomp profile in force";
+    let what = "apply the seccomp profile";
     let load = |program: seccomp::Program| program.load();
     let loaded = seccomp::program(profile, 0)?.map_or(Ok(()), load);
     loaded.map_err(|source| RuntimeError::System { what, source })
 }
 
-/// Keeps all that is open beyond the standard streams, as what a process was started with, from the programs that it starts.
+/// Marks all descriptors except the standard streams as close-on-exec, so that inherited
+/// descriptors do not leak to child processes.
 ///
 /// # Errors
-/// The kernel is older than Linux 5.11.
+///
+/// Fails on kernels older than Linux 5.11.
 pub fn keep_descriptors() -> Result<(), RuntimeError> {
-    let what = "keep open files from other programs";
+    let what = "mark file descriptors close-on-exec";
     sys::close_from_on_exec(3).map_err(|source| RuntimeError::System { what, source })
 }
 
-/// Must be the first thing that `main` does: when this process was started as a shim or for a
-/// container's files, does that and
-/// does not return.
+/// Runs the shim or the archive helper and exits, if this process was started as one. Must be the
+/// first call in `main`.
 pub fn run_if_shim() {
     shim::run_if_asked();
     archive::run_if_asked();

@@ -1,4 +1,4 @@
-//! Container logs: JSON lines as Docker's `json-file` driver writes them, in files that rotate.
+//! Container logs: rotating files of JSON lines in the format of Docker's `json-file` driver.
 
 pub(crate) mod lines;
 pub(crate) mod reader;
@@ -10,7 +10,7 @@ pub(crate) mod writer;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-/// The rotated file of that age; 0 is the one being written.
+/// Returns the path of the log file with rotation number `age`. The active file is 0.
 fn rotated(path: &Path, age: u32) -> PathBuf {
     if age == 0 {
         return path.to_owned();
@@ -20,13 +20,14 @@ fn rotated(path: &Path, age: u32) -> PathBuf {
     name.into()
 }
 
-/// There while the newest lines are lost to a full disk, and the log itself has no room to say so.
+/// Returns the path of the marker that exists while lines are being dropped and the disk is too
+/// full to record that in the log.
 fn loss_mark(path: &Path) -> PathBuf {
     path.with_extension("lost")
 }
 
-/// Whether somebody reads the log of a container that has ended. What he has not come to yet is lost to him when
-/// it is deleted.
+/// Returns whether a reader has the log open. Deleting it now would lose the lines that have not
+/// been read.
 #[must_use]
 pub fn is_log_read(path: &Path) -> bool {
     let files = (0..).map_while(|age| File::open(rotated(path, age)).ok());

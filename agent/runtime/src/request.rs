@@ -1,4 +1,4 @@
-//! What a container is made from, and what it can be seen to do.
+//! Types that describe a container's configuration and state.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -10,152 +10,157 @@ use oci_spec::runtime::Spec;
 use crate::exit::ExitStatus;
 use crate::init_config::{IdRange, Rootfs};
 
-/// A container's log.
+/// Logging configuration for a container.
 #[derive(Debug, Clone, Default)]
 pub struct LogConfig {
-    /// The file; rotated ones stand beside it with `.1` and so on. Empty: no file.
+    /// Log file path, or empty to disable file logging. Rotated files get the suffixes `.1`, `.2`
+    /// and so on.
     pub path: PathBuf,
-    /// Fields of entries in the host's journal, as `NAME=value` lines; empty: no journal.
+    /// Fields to add to journald entries, as `NAME=value` lines, or empty to disable journald
+    /// logging.
     pub journal: String,
-    /// Bytes in one file at the most.
+    /// Maximum size of one log file in bytes.
     pub max_size: u64,
-    /// Files, the current one included.
+    /// Maximum number of log files, including the current file.
     pub max_files: u32,
 }
 
-/// What a container is made from.
+/// Parameters for creating a container.
 #[derive(Debug, Clone)]
 pub struct CreateRequest {
-    /// See [`crate::spec`].
+    /// OCI runtime spec. See [`crate::spec`].
     pub spec: Spec,
-    /// Its root.
+    /// Root file system.
     pub rootfs: Rootfs,
-    /// Its log.
+    /// Logging configuration.
     pub log: LogConfig,
-    /// `user[:group]`, by name or number, of the container's own files; empty: root.
+    /// `user[:group]`, by name or ID, resolved inside the container. Empty means root.
     pub user: String,
-    /// Further groups, by name or number.
+    /// Supplementary groups, by name or ID.
     pub additional_groups: Vec<String>,
-    /// Bit n is capability n; see [`capability::set`].
+    /// Capability bitmask, where bit n is capability n. See [`capability::set`].
     pub capabilities: u64,
-    /// Which system calls it may make.
+    /// Seccomp profile.
     pub seccomp: Seccomp,
-    /// Run under a small init.
+    /// Whether to run the command under a minimal init process.
     pub init: bool,
-    /// Its standard streams.
+    /// Stdio configuration.
     pub streams: Streams,
-    /// Which namespaces are its own.
+    /// Namespaces to create or join.
     pub namespaces: Namespaces,
-    /// Confinement by AppArmor.
+    /// AppArmor profile.
     pub apparmor: AppArmor,
-    /// A label of SELinux's to confine it by; empty: none.
+    /// SELinux label, or empty for none.
     pub label: String,
-    /// The control group that its own is made in, from the root of the hierarchies; empty: the runtime's.
+    /// Parent cgroup, relative to the hierarchy root. If empty, the runtime's default parent is
+    /// used.
     pub cgroup_parent: String,
 }
 
-/// A filter of system calls.
+/// Seccomp profile of a container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Seccomp {
     /// Docker's default profile.
     #[default]
     Default,
-    /// None.
+    /// No system call filtering.
     Unconfined,
-    /// A profile in Docker's JSON form.
+    /// A custom profile in Docker's JSON format.
     Profile(String),
 }
 
-/// A profile of AppArmor's.
+/// AppArmor profile of a container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum AppArmor {
-    /// The agent's own, as Docker's default; none where the host has no AppArmor.
+    /// The built-in equivalent of Docker's default profile. Has no effect on hosts without
+    /// AppArmor.
     #[default]
     Default,
-    /// None.
+    /// No AppArmor confinement.
     Unconfined,
-    /// One that is loaded.
+    /// The name of a profile that is already loaded on the host.
     Profile(String),
 }
 
-/// A container's standard streams.
+/// Stdio configuration for a container.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Streams {
-    /// A terminal.
+    /// Whether to allocate a TTY.
     pub terminal: bool,
-    /// Standard input is open for those who attach; else it is empty.
+    /// Whether to keep stdin open for attached clients. Otherwise stdin is empty.
     pub stdin: bool,
-    /// Standard input ends with the first who brought some.
+    /// Whether to close stdin once the first client attached to it is done.
     pub stdin_once: bool,
 }
 
-/// A namespace of a container's.
+/// Selects whether a container creates or joins a namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Namespace {
-    /// Its own.
+    /// Create a new namespace.
     #[default]
     Private,
-    /// The host's.
+    /// Use the host's namespace.
     Host,
-    /// That of another container.
+    /// Join the namespace of the container with this ID.
     Of(String),
 }
 
-/// A container's namespaces; its mounts are always its own.
+/// Namespace configuration for a container. The mount namespace is always private.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Namespaces {
-    /// Interfaces, routes, ports.
+    /// Network namespace.
     pub network: Namespace,
-    /// Processes.
+    /// PID namespace.
     pub pid: Namespace,
-    /// System V IPC and message queues.
+    /// IPC namespace (System V IPC and message queues).
     pub ipc: Namespace,
-    /// Host name.
+    /// UTS namespace (hostname).
     pub uts: Namespace,
-    /// Control groups.
+    /// Cgroup namespace.
     pub cgroup: Namespace,
-    /// Users and groups: the host's that its own are mapped to; none: they are the host's.
+    /// ID mapping of the user namespace, or `None` to use the host's user namespace.
     pub user: Option<IdRange>,
 }
 
-/// A container that is set up and not started.
+/// A container that has been created but not started.
 #[derive(Debug)]
 pub struct Created {
-    /// The process that sets it up.
+    /// PID of the process that sets up the container.
     pub pid: u32,
-    /// Its network namespace.
+    /// The container's network namespace.
     pub netns: NamespaceFile,
 }
 
-/// A namespace that is held open. The number of a process that is in it may come to mean another, in another.
+/// An open namespace file. Unlike a /proc/PID path, it is safe against PID reuse.
 #[derive(Debug)]
 pub struct NamespaceFile(pub(crate) File);
 
 impl NamespaceFile {
-    /// Where this process finds it as long as this is held.
+    /// Returns a /proc/self/fd path to the namespace, valid until `self` is dropped.
     #[must_use]
     pub fn path(&self) -> PathBuf {
         PathBuf::from(format!("/proc/self/fd/{}", self.0.as_raw_fd()))
     }
 }
 
-/// What a container does.
+/// Lifecycle state of a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ContainerState {
-    /// Set up, not started.
+    /// The container has been created but not started.
     Created {
-        /// Its first process.
+        /// Host PID of the init process.
         pid: u32,
     },
-    /// Started.
+    /// The container is running.
     Running {
-        /// Its first process.
+        /// Host PID of the init process.
         pid: u32,
-        /// Since when.
+        /// Time at which the container started.
         started_at: SystemTime,
     },
-    /// Over.
+    /// The container has exited.
     Exited(ExitStatus),
-    /// Gone without a record: its shim was killed, or the host restarted.
+    /// The container is gone and left no exit record, because its shim was killed or the host
+    /// rebooted.
     Dead,
 }

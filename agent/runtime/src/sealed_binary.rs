@@ -1,10 +1,10 @@
-//! The agent's own program as a copy in memory, which shims are started from: neither an upgrade of the file
-//! nor a container that reaches for it changes what runs (CVE-2019-5736).
+//! An in-memory copy of the agent's executable from which shims are started. Neither an upgrade nor
+//! a malicious container can change what runs (CVE-2019-5736).
 //!
-//! A container finds it at /proc/1/exe of its init, and as /proc/self/exe when an image's loader is run by it.
-//! Its libraries are copies too, which that init has mapped (/proc/1/map_files).
-//! They are alone on a file system that is read-only, for whoever gets there. Seals would not do: they leave a
-//! file's access list alone, and by that the right to execute it.
+//! A container can reach the executable through its init's /proc/1/exe, or through /proc/self/exe
+//! when an image's loader is run. It can reach the libraries through /proc/1/map_files, so they are
+//! copied too. The copies are on a dedicated read-only filesystem. memfd seals are not enough,
+//! because they do not protect a file's ACL and thus its execute permission.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -23,16 +23,17 @@ use crate::error::RuntimeError;
 use crate::shim::NAME;
 use crate::sys;
 
-/// For the host's root alone, who may execute only what anybody may.
+/// Owner-only permissions. Even root needs at least one execute bit.
 const RIGHTS: Mode = Mode::RUSR.union(Mode::XUSR);
-/// Bytes above which a program, such as an unoptimised one, is copied to huge pages: that takes a third of the time.
+/// Size in bytes above which the executable, such as a debug build, is copied to huge pages. This
+/// is three times faster.
 const LARGE: u64 = 64 << 20;
 
 pub(crate) struct Binary {
     program: OwnedFd,
-    /// Attached nowhere, and there as long as this is open.
+    /// The detached mount, which exists as long as this descriptor is open.
     mount: OwnedFd,
-    /// The name of the dynamic loader in it; none for a program that needs none.
+    /// The file name of the copied dynamic loader, or `None` for a static executable.
     loader: Option<OsString>,
 }
 
@@ -43,7 +44,7 @@ impl Binary {
             let system = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
             let mut own = File::open(path)?;
             if own.metadata()?.len() > LARGE {
-                // The kernel may have none.
+                // The kernel may not support huge pages.
                 let _ = fsconfig_set_string(&system, "huge", "within_size");
             }
             fsconfig_create(&system)?;
@@ -60,7 +61,7 @@ impl Binary {
                 put(name, &mut File::open(&library.path)?)?;
                 loader = loader.or(library.is_loader.then(|| name.to_owned()));
             }
-            // The file system and not the mount: copies of that can be made with other rights.
+            // Make the superblock read-only, because a mount could be cloned with different flags.
             fsconfig_set_flag(&system, "ro")?;
             fsconfig_reconfigure(&system)?;
             let program = openat(&mount, NAME, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
@@ -69,10 +70,12 @@ impl Binary {
         copy().map_err(RuntimeError::io("copy", path))
     }
 
-    /// Runs it with the copies of its libraries. Its own first argument is its path then, whose last name is a shim's.
-    /// Its standard output is their folder, and its to replace.
+    /// Returns a command that runs the copy with the copied libraries. Its `argv[0]` is a path that
+    /// ends in the shim's name. Its standard output is the directory of the copies, which the child
+    /// must replace.
     pub(crate) fn command(&self) -> io::Result<Command> {
-        // Not a descriptor of this process, which may end while the loader reads, and whose pid is anybody's then.
+        // Use the child's own descriptor: the agent could exit while the loader is reading, and its
+        // PID could be reused.
         const FOLDER: &str = "/proc/self/fd/1";
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let first = self.loader.as_deref().unwrap_or(NAME.as_ref());
@@ -84,7 +87,8 @@ impl Binary {
         Ok(command)
     }
 
-    /// What to execute, with the host's libraries: for what no container sees.
+    /// Returns a path that runs the copy with the host's libraries. Only for processes that
+    /// containers cannot see.
     pub(crate) fn path(&self) -> PathBuf {
         PathBuf::from(format!("/proc/self/fd/{}", self.program.as_raw_fd()))
     }

@@ -1,6 +1,8 @@
-//! Between the agent and a shim, over a unix socket in the container's folder: one request a
-//! connection, one answer. A kind byte, a length of four bytes, the payload. After the answer to
-//! an attach, or to an exec that is to be attached to, the connection carries a [`stream`].
+//! Protocol between the agent and a shim, over a Unix socket in the container's directory.
+//!
+//! Each connection carries one request and one response. A frame consists of a kind byte, a
+//! four-byte length and the payload. After the response to an attach or an attached exec, the
+//! connection carries [`stream`] frames.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -13,35 +15,35 @@ use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, UnixAddr, sockop
 use nix::sys::time::TimeVal;
 
 const SOCKET: &str = "shim.sock";
-/// For a shim that has more connections to take than wait for it (listen(2)): it hangs.
+/// Timeout for connecting to a hung shim whose listen(2) backlog is full.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// The longest payload: an exec's arguments and environment.
+/// Maximum payload size in bytes, large enough for an exec's arguments and environment.
 const MAX_PAYLOAD: u32 = 1 << 20;
 
-/// The request was done. Answers of 126 and 127 are exec failures.
+/// Response kind for success. Kinds 126 and 127 are exec failures.
 pub(crate) const OK: u8 = 0;
-/// It was not; the payload says why.
+/// Response kind for failure. The payload is the error message.
 pub(crate) const FAILED: u8 = 1;
 
-/// After the answer to an exec that has started and is not waited for: this byte, and with it the process's
-/// descriptor. Its number may mean another process by the time that somebody reads it.
+/// Marker byte sent with the process's file descriptor after the response to an attached or
+/// detached exec. The PID alone could be reused before the client reads it.
 pub(crate) const PROCESS: u8 = b'P';
 
-/// Kinds of frames after an attach.
+/// Frame kinds used on an attached connection.
 pub(crate) mod stream {
-    /// From the process: standard output; a terminal's whole output.
+    /// Stdout of the process, or all output if it has a TTY.
     pub(crate) const STDOUT: u8 = b'1';
-    /// From the process: standard error.
+    /// Stderr of the process.
     pub(crate) const STDERR: u8 = b'2';
-    /// It has ended: an exit record.
+    /// The process has exited. The payload is its exit record.
     pub(crate) const EXIT: u8 = b'X';
-    /// To the process: standard input.
+    /// Data for the process's stdin.
     pub(crate) const INPUT: u8 = b'0';
-    /// The end of standard input.
+    /// Closes stdin.
     pub(crate) const CLOSE_INPUT: u8 = b'C';
-    /// The terminal's columns and rows, two bytes each.
+    /// Resizes the TTY. The payload is columns and rows, two bytes each.
     pub(crate) const RESIZE: u8 = b'Z';
-    /// To an exec: the client leaves, and it runs on.
+    /// Detaches the client from an exec process, which keeps running.
     pub(crate) const DETACH: u8 = b'D';
 }
 
@@ -52,9 +54,9 @@ pub(crate) enum Request {
     Signal,
     Wait,
     Exec,
-    /// Payload: until when the container may run, in milliseconds since the host's start.
+    /// Sets the container's lease. The payload is the expiry time in milliseconds since boot.
     Lease,
-    /// Payload: 1 to bring standard input, else 0.
+    /// Attaches to stdio. The first payload byte is 1 to attach stdin, otherwise 0.
     Attach,
 }
 
@@ -87,7 +89,8 @@ impl Request {
     }
 }
 
-/// A socket's path may have 107 bytes; one through an open folder is always short enough.
+/// Opens `dir` and returns a socket path through /proc/self/fd, which always fits the 107-byte
+/// limit.
 pub(crate) fn short_path(dir: &Path) -> io::Result<(File, PathBuf)> {
     let handle = File::open(dir)?;
     let path = PathBuf::from(format!("/proc/self/fd/{}/{SOCKET}", handle.as_raw_fd()));
@@ -103,7 +106,7 @@ pub(crate) fn connect(dir: &Path) -> io::Result<UnixStream> {
     let (_handle, path) = short_path(dir)?;
     let socket =
         socket::socket(AddressFamily::Unix, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
-    // It is the time for a connection, too (socket(7), "SO_SNDTIMEO").
+    // The send timeout also applies to connect (socket(7), "SO_SNDTIMEO").
     let patience = TimeVal::new(PATIENCE.as_secs() as _, 0);
     socket::setsockopt(&socket, sockopt::SendTimeout, &patience)?;
     socket::connect(socket.as_raw_fd(), &UnixAddr::new(&path)?)?;
@@ -124,7 +127,7 @@ pub(crate) fn reply(stream: &mut UnixStream, kind: u8, payload: &[u8]) -> io::Re
     stream.write_all(&frame(kind, payload))
 }
 
-/// The request that has been received so far; none when more of it is to come.
+/// Parses a request from the bytes received so far. Returns `None` if it is incomplete.
 pub(crate) fn parse_request(received: &[u8]) -> io::Result<Option<(Request, &[u8])>> {
     let Some((head, payload)) = received.split_first_chunk::<5>() else { return Ok(None) };
     let request = Request::parse(head[0])?;

@@ -1,5 +1,5 @@
-//! Starts shims. One stands by, already executed and waiting for its settings: a container then
-//! does not wait for a program to be loaded. A burst of containers starts its shims as it needs them.
+//! Spawns shims. One spare shim is started in advance and waits for its settings, which removes
+//! exec latency from container startup. During a burst, additional shims are spawned on demand.
 
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
@@ -17,14 +17,15 @@ use crate::sealed_binary::Binary;
 use crate::shim;
 use crate::shim_protocol;
 
-/// Set-up of one container takes milliseconds; a shim that has not answered by then is stuck.
+/// Timeout for a shim's setup response. Setup takes milliseconds, so a shim that exceeds this is
+/// stuck.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(crate) struct Spawner {
     binary: Binary,
-    /// The socket of the one that stands by. It ends when this is closed.
+    /// Socket of the spare shim, which exits when the socket is closed.
     spare: Mutex<Option<UnixStream>>,
-    /// Containers that are being set up.
+    /// Number of containers currently being set up.
     busy: AtomicUsize,
 }
 
@@ -37,12 +38,12 @@ impl Spawner {
         Ok(spawner)
     }
 
-    /// The program that shims are copies of.
+    /// Returns the binary that shims run.
     pub(crate) fn binary(&self) -> &Binary {
         &self.binary
     }
 
-    /// Hands a shim its settings, and waits until it has the container set up; returns init's pid.
+    /// Sends a shim its settings, waits for it to set up the container, and returns init's PID.
     pub(crate) fn run(
         self: &Arc<Self>,
         settings: &Settings,
@@ -65,12 +66,12 @@ impl Spawner {
         let asked = self.take_spare().and_then(|spare| ask(spare).ok());
         let mut shim = match asked {
             Some(shim) => shim,
-            // None stands by, or it was killed meanwhile.
-            None => ask(self.start()?).map_err(system("tell the shim"))?,
+            // There is no spare shim, or it was killed.
+            None => ask(self.start()?).map_err(system("send settings to the shim"))?,
         };
-        // Cut off: the shim was killed before it could say why.
+        // A truncated response means that the shim was killed before it could report an error.
         let (kind, answer) =
-            shim_protocol::read_frame(&mut shim).map_err(system("hear from the shim"))?;
+            shim_protocol::read_frame(&mut shim).map_err(system("read the shim's response"))?;
         match (kind, <[u8; 4]>::try_from(answer.as_slice())) {
             (shim_protocol::OK, Ok(pid)) => Ok(u32::from_le_bytes(pid)),
             _ => Err(RuntimeError::Setup(String::from_utf8_lossy(&answer).into_owned())),
@@ -81,31 +82,32 @@ impl Spawner {
         self.spare.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    /// Gets the next one ready, in the background.
+    /// Starts a spare shim in the background.
     fn stand_by(self: &Arc<Self>) {
         let this = self.clone();
         let ready = move || {
-            // Started before the lock is taken: a container does not wait for it.
+            // Spawn before locking so that container starts are not blocked.
             let Ok(started) = this.start() else { return };
             let mut spare = this.spare.lock().unwrap_or_else(PoisonError::into_inner);
-            // Dropped, it ends.
+            // If there is already a spare, dropping the new socket makes its shim exit.
             let _ = spare.get_or_insert(started);
         };
-        // Without a thread for it the next container starts its own.
+        // If the thread cannot be spawned, the next container starts a shim on demand.
         let _ = std::thread::Builder::new().name("shim-spare".to_owned()).spawn(ready);
     }
 
     fn start(&self) -> Result<UnixStream, RuntimeError> {
         let system =
             |what: &'static str| move |source: io::Error| RuntimeError::System { what, source };
-        let (own, shim) = UnixStream::pair().map_err(system("make a socket"))?;
+        let (own, shim) = UnixStream::pair().map_err(system("create a socket"))?;
         own.set_read_timeout(Some(PATIENCE)).map_err(system("set up a socket"))?;
         let mut child = self
             .binary
             .command()
-            .map_err(system("open the shim's program"))?
+            .map_err(system("open the shim binary"))?
             .arg0(shim::NAME)
-            // Room for the name that `ps` shows: the container's folder.
+            // Reserve argv space for the process title, which shows the container's directory in
+            // `ps`.
             .arg(" ".repeat(shim::MOST_TITLE))
             .env_clear()
             .current_dir("/")
@@ -113,7 +115,7 @@ impl Spawner {
             .stderr(Stdio::null())
             .spawn()
             .map_err(system("start the shim"))?;
-        // It forks and ends at once; what it forked is init's child from then on.
+        // The shim daemonizes: this child exits at once, and its fork is reparented to init.
         child.wait().map_err(system("wait for the shim"))?;
         Ok(own)
     }

@@ -1,4 +1,4 @@
-//! OCI runtime specs with the defaults that Docker users know: mounts, devices, hidden paths.
+//! Builds OCI runtime specs with Docker's default mounts, devices and masked paths.
 
 mod pci;
 
@@ -18,8 +18,7 @@ use oci_spec::runtime::{
 use rustix::fs::{FileType, RawDir};
 use shoal_files::{Folder, device};
 
-/// Hidden: what would tell of or reach into the host (Docker's list; see [`masked`] for the rest of
-/// it).
+/// Docker's masked paths, which would expose the host. [`masked`] adds host-specific paths.
 const MASKED: [&str; 12] = [
     "/proc/acpi",
     "/proc/asound",
@@ -31,13 +30,15 @@ const MASKED: [&str; 12] = [
     "/proc/scsi",
     "/proc/timer_list",
     "/proc/timer_stats",
-    // How much power the host draws tells what it computes (CVE-2020-8694).
+    // Power consumption is a side channel for the host's computations (CVE-2020-8694).
     "/sys/devices/virtual/powercap",
     "/sys/firmware",
 ];
-/// Hidden too: what tells root of the host's memory, page by page and object by object, and the interrupts' counts in
-/// their other place. By those a process follows what others do, and aims at the kernel's heap. And what acts when it is read:
-/// `hot_add` of zram makes a device. And what names the files that others have open on servers, from whenever a module is loaded.
+/// Paths masked in addition to Docker's list.
+///
+/// Page, slab and interrupt statistics let a process observe others and target kernel heap
+/// exploits. Reading zram's `hot_add` creates a device. `/proc/fs` reveals files open on network
+/// filesystems once their module is loaded.
 const ALSO_MASKED: [&str; 12] = [
     "/proc/fs",
     "/proc/kpagecgroup",
@@ -52,154 +53,157 @@ const ALSO_MASKED: [&str; 12] = [
     "/sys/kernel/mm/page_idle",
     "/sys/kernel/slab",
 ];
-/// Write-protected on every host (Docker's list; see [`read_only`] for the rest of it).
+/// Docker's read-only paths. [`read_only`] adds host-specific paths.
 const READ_ONLY: [&str; 5] =
     ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 const SHM_SIZE: u64 = 64 << 20;
 /// The kernel's period for CPU quotas, in microseconds.
 const CPU_PERIOD: u64 = 100_000;
 
-/// What differs from one container to the next.
+/// Per-container inputs for building a runtime spec.
 #[derive(Debug, Clone, Default)]
 pub struct ContainerOptions {
     /// Command and arguments.
     pub args: Vec<String>,
-    /// `NAME=value`.
+    /// Environment variables as `NAME=value`.
     pub env: Vec<String>,
-    /// Working directory; made when the image lacks it.
+    /// Working directory, created if the image lacks it.
     pub cwd: PathBuf,
     /// Host name in the container.
     pub hostname: String,
-    /// Volumes, binds and the like, after the default mounts.
+    /// Volumes, bind mounts and other mounts, applied after the default mounts.
     pub mounts: Vec<Mount>,
-    /// No writes to the root.
+    /// Whether the rootfs is read-only.
     pub read_only: bool,
-    /// Set-uid programs gain nothing.
+    /// Whether to set `no_new_privs`, so that setuid binaries cannot gain privileges.
     pub no_new_privileges: bool,
-    /// Kernel parameters of the container's namespaces.
+    /// Namespaced kernel parameters.
     pub sysctls: BTreeMap<String, String>,
-    /// `(name, soft, hard)`, as in `ulimit`: "nofile".
+    /// Resource limits as `(name, soft, hard)`, with names such as "nofile".
     pub ulimits: Vec<(String, u64, u64)>,
-    /// Bytes of /dev/shm; 0: 64 MiB.
+    /// Size of /dev/shm in bytes. 0 means 64 MiB.
     pub shm_size: u64,
-    /// There is no /dev/shm.
+    /// Whether to omit the /dev/shm mount.
     pub no_shared_memory: bool,
-    /// Bytes of memory, swap included; 0: no limit.
+    /// Memory limit in bytes. 0 means unlimited.
     pub memory_limit: i64,
-    /// Bytes of memory that are kept for it when memory is short; 0: none.
+    /// Memory soft limit in bytes. 0 means none.
     pub memory_reservation: i64,
-    /// Billionths of a CPU; 0: no limit.
+    /// CPU limit in billionths of a CPU. 0 means unlimited.
     pub nano_cpus: i64,
-    /// Processes; 0: no limit.
+    /// Maximum number of processes. 0 means unlimited.
     pub pids_limit: i64,
-    /// Bytes of memory and swap together; 0: twice the memory, -1: no limit of swap.
+    /// Memory plus swap limit in bytes. 0 means twice the memory limit, and -1 means unlimited
+    /// swap.
     pub memory_swap: i64,
-    /// The weight of its CPU time; 0: 1024.
+    /// Relative CPU weight. 0 means 1024.
     pub cpu_shares: u64,
-    /// Microseconds of CPU time in a period; 0: by `nano_cpus`.
+    /// CFS quota in microseconds per period. Ignored if `nano_cpus` is set.
     pub cpu_quota: i64,
-    /// Microseconds of a period; 0: 100,000.
+    /// CFS period in microseconds. 0 means 100,000.
     pub cpu_period: u64,
-    /// CPUs that it may run on: `0-2,4`; empty: all.
+    /// Allowed CPUs, such as `0-2,4`. Empty means all.
     pub cpuset_cpus: String,
-    /// Memory nodes that it may use; empty: all.
+    /// Allowed NUMA memory nodes. Empty means all.
     pub cpuset_mems: String,
-    /// Limits of its block devices.
+    /// Block I/O limits.
     pub block_io: BlockIo,
-    /// It waits for memory instead of being killed (cgroup v1 alone).
+    /// Whether to disable the OOM killer (cgroup v1 only).
     pub oom_kill_disable: bool,
-    /// How gladly its memory is swapped out, from 0 to 100 (cgroup v1 alone).
+    /// Memory swappiness from 0 to 100 (cgroup v1 only).
     pub memory_swappiness: Option<u32>,
-    /// How gladly the kernel kills it for want of memory, from -1000 to 1000.
+    /// OOM score adjustment from -1000 to 1000.
     pub oom_score_adj: Option<i32>,
-    /// Devices of the host's to have, besides the harmless ones.
+    /// Host devices to expose in addition to the default devices.
     pub devices: Vec<Device>,
-    /// Further rules on which devices it may make and open, as `c 1:3 rwm`.
+    /// Additional device cgroup rules, such as `c 1:3 rwm`.
     pub device_rules: Vec<String>,
-    /// All devices, and nothing hidden or write-protected.
+    /// Whether to allow all devices and disable masked and read-only paths.
     pub privileged: bool,
-    /// Nothing hidden or write-protected.
+    /// Whether to disable masked and read-only paths.
     pub unconfined_paths: bool,
-    /// Columns and rows of its terminal at its start; 0: unknown.
+    /// Initial terminal size as `(columns, rows)`. 0 means unknown.
     pub console_size: (u32, u32),
     /// Domain name in the container.
     pub domainname: String,
-    /// For hooks, and for those who read the spec.
+    /// OCI annotations, available to hooks and other readers of the spec.
     pub annotations: BTreeMap<String, String>,
 }
 
-/// Limits of block devices.
+/// Block I/O weights and rate limits.
 #[derive(Debug, Clone, Default)]
 pub struct BlockIo {
-    /// 10 to 1000; 0: the kernel's default.
+    /// Relative weight from 10 to 1000. 0 means the kernel's default.
     pub weight: u16,
-    /// Bytes a second.
+    /// Read limits in bytes per second.
     pub read_bytes: Vec<DeviceRate>,
-    /// Bytes a second.
+    /// Write limits in bytes per second.
     pub write_bytes: Vec<DeviceRate>,
-    /// Operations a second.
+    /// Read limits in operations per second.
     pub read_operations: Vec<DeviceRate>,
-    /// Operations a second.
+    /// Write limits in operations per second.
     pub write_operations: Vec<DeviceRate>,
-    /// Weights of single devices.
+    /// Per-device weights.
     pub weights: Vec<DeviceRate>,
 }
 
-/// How much a second a container may do with a block device.
+/// A rate limit or weight for one block device.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeviceRate {
-    /// The device's numbers.
+    /// Major and minor device numbers.
     pub device: (i64, i64),
-    /// So many a second.
+    /// Bytes or operations per second, or a weight.
     pub rate: u64,
 }
 
-/// A device of the host's.
+/// A host device exposed to a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Device {
-    /// Its place in the container.
+    /// Path in the container.
     pub path: PathBuf,
-    /// A block device, not a character device.
+    /// Whether it is a block device rather than a character device.
     pub block: bool,
-    /// Its numbers.
+    /// Major and minor device numbers.
     pub number: (i64, i64),
-    /// Rights of its file.
+    /// File mode of the device node.
     pub mode: u32,
-    /// Its file's owner and group.
+    /// UID and GID of the device node.
     pub owner: (u32, u32),
-    /// Of "rwm".
+    /// Cgroup permissions: a combination of `r`, `w` and `m`.
     pub access: String,
 }
 
-/// Why a spec can't be made.
+/// An error from building a runtime spec.
 #[derive(Debug, thiserror::Error)]
 pub enum SpecError {
-    /// A limit that the kernel does not have.
-    #[error("{0:?} is no resource limit; use the names of setrlimit(2) such as nofile")]
+    /// A ulimit name is unknown.
+    #[error("unknown resource limit {0:?}; use a name from setrlimit(2), such as nofile")]
     Ulimit(String),
-    /// A device rule of another form.
+    /// A device cgroup rule is malformed.
     #[error(
-        "{0:?} is no device rule; write it as \"c 1:3 rwm\": a, b or c, numbers or *, and of rwm"
+        "invalid device rule {0:?}: expected a type (a, b or c), MAJOR:MINOR (numbers or *) and \
+         permissions from rwm, as in \"c 1:3 rwm\""
     )]
     DeviceRule(String),
-    /// A parameter that is the host's, not the container's.
+    /// A sysctl is not namespaced and would affect the host.
     #[error(
-        "sysctl {0} is not of the container's own namespaces; \
-         only net.*, kernel.shm*, kernel.msg*, kernel.sem and fs.mqueue.* can be set"
+        "sysctl {0} is not namespaced; only net.*, kernel.shm*, kernel.msg*, kernel.sem and \
+         fs.mqueue.* can be set"
     )]
     Sysctl(String),
-    /// The library refused.
+    /// The `oci-spec` crate rejected the spec.
     #[error(transparent)]
     Oci(#[from] OciSpecError),
-    /// A shorter list would leave some of it open.
-    #[error("can't list what is to be covered of the host's /proc and /sys: {0}")]
+    /// The paths to protect could not be listed. A partial list would leave the host exposed.
+    #[error("cannot list the paths to mask in the host's /proc and /sys: {0}")]
     Covers(#[source] io::Error),
 }
 
-/// The spec of a container with Docker's defaults.
+/// Builds a container's runtime spec with Docker's defaults.
 ///
 /// # Errors
-/// See [`SpecError`].
+///
+/// Returns a [`SpecError`] if an option is invalid or the paths to mask cannot be listed.
 pub fn build(options: ContainerOptions) -> Result<Spec, SpecError> {
     for name in options.sysctls.keys() {
         if !is_namespaced(name) {
@@ -223,7 +227,7 @@ pub fn build(options: ContainerOptions) -> Result<Spec, SpecError> {
     let shm = if options.shm_size == 0 { SHM_SIZE } else { options.shm_size };
     let mut mounts = default_mounts(shm, options.privileged)?;
     mounts.retain(|own| !(options.no_shared_memory && is_shared_memory(own)));
-    // One of the user's at the same place takes the place of ours.
+    // A user mount replaces the default mount at the same destination.
     mounts
         .retain(|own| options.mounts.iter().all(|mount| mount.destination() != own.destination()));
     mounts.extend(options.mounts.iter().cloned());
@@ -253,8 +257,8 @@ pub fn build(options: ContainerOptions) -> Result<Spec, SpecError> {
     Ok(spec)
 }
 
-/// What is hidden on this host. Of each CPU that counts how often it was too hot, the counts: they
-/// tell what the others on the host do, as the interrupts' do (GHSA-6fw5-f8r9-fgfm).
+/// Returns all paths to mask on this host. They include each CPU's thermal throttle counters, which
+/// leak host activity as interrupt counts do (GHSA-6fw5-f8r9-fgfm).
 fn masked() -> io::Result<Vec<String>> {
     let cpus = entries(Path::new("/sys/devices/system/cpu"))?.into_iter();
     let counts = cpus.map(|cpu| cpu.join("thermal_throttle")).filter(|path| path.exists());
@@ -263,7 +267,7 @@ fn masked() -> io::Result<Vec<String>> {
     Ok(all.chain(counts).chain(pci::insides()?).collect())
 }
 
-/// What is in a folder, in order; nothing where this host has no such folder.
+/// Lists a directory in sorted order. A missing directory yields no entries.
 fn entries(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -274,12 +278,15 @@ fn entries(folder: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// What is write-protected on this host: all of procfs that is no process's. The kernel has each of those files once,
-/// for everybody, and whoever is root in a container could change its owner and rights through a mount that he may
-/// write to. AppArmor is no help: it goes by paths, which a descriptor from another container does not have.
+/// Returns the paths to make read-only: every top-level procfs entry that does not belong to a
+/// process.
+///
+/// These entries are global, so root in a container could change their owner and mode for the whole
+/// host through a writable mount. AppArmor does not prevent this, because it matches paths and a
+/// descriptor from another container has none.
 fn read_only() -> io::Result<Vec<String>> {
     let mut paths = BTreeSet::from(READ_ONLY.map(str::to_owned));
-    // Processes come last, and are not asked for: that may be thousands.
+    // PID entries come last and may number in the thousands, so stop at the first.
     let mut buffer = Vec::with_capacity(1 << 10);
     let procfs = Folder::at(Path::new("/proc"))?;
     let mut entries = RawDir::new(&procfs, buffer.spare_capacity_mut());
@@ -341,32 +348,34 @@ fn ulimit((name, soft, hard): &(String, u64, u64)) -> Result<PosixRlimit, SpecEr
     Ok(PosixRlimitBuilder::default().typ(kind).soft(*soft).hard(*hard).build()?)
 }
 
-/// An option of a read-only bind mount: what is mounted below it stays writable.
+/// Option for a read-only bind mount that leaves its submounts writable.
 pub const TOP_ALONE: &str = "shoal.top-alone";
-/// How the option begins that says which part of a bind mount's source is meant.
+/// Prefix of the mount option that selects a subpath of the source.
 pub(crate) const PART: &str = "shoal.part=";
 
-/// An option of a bind mount: there is no link on the way to its source.
+/// Bind mount option that forbids symlinks in the source path.
 pub const PLAIN_SOURCE: &str = "shoal.plain-source";
-/// An option beside [`part`]: there is no link on the way to it at all.
+/// Mount option, used with [`part`], that forbids all symlinks in the subpath.
 pub const NO_LINKS: &str = "shoal.no-links";
 
-/// The option of a bind mount that is of a part of its source: nothing on the way there leads out of it.
-/// None for all of it.
+/// Returns the option that mounts only `path` within the source, or `None` if `path` is empty. The
+/// subpath cannot escape the source.
 #[must_use]
 pub fn part(path: &str) -> Option<String> {
     (!path.is_empty()).then(|| format!("{PART}{path}"))
 }
 
-/// How an overlay's option begins that has its layers (overlayfs.rst).
+/// Prefix of the overlay option that lists the lower layers (overlayfs.rst).
 pub(crate) const LAYERS: &str = "lowerdir=";
 pub(crate) const UPPER: &str = "upperdir=";
 pub(crate) const WORK: &str = "workdir=";
 
-/// A mount of an image's files, or of a part of them; its layers are named from the top.
+/// Creates a read-only mount of an image or a subpath of it. `layers` is ordered from top to
+/// bottom.
 ///
 /// # Errors
-/// Never, as [`mount`].
+///
+/// Does not fail in practice; see [`mount`].
 pub fn image(
     name: &str,
     layers: &[PathBuf],
@@ -376,11 +385,12 @@ pub fn image(
     layers_with(name, layers, subpath, target, None)
 }
 
-/// The same with what is written to it, which nobody needs after the host's end: in a folder, with another for the
-/// kernel's work beside it.
+/// Creates an overlay mount of `layers`. If `writes` gives upper and work directories, the mount is
+/// writable, but its changes need not survive a host crash.
 ///
 /// # Errors
-/// Never, as [`mount`].
+///
+/// Does not fail in practice; see [`mount`].
 pub fn layers_with(
     name: &str,
     layers: &[PathBuf],
@@ -402,10 +412,11 @@ pub fn layers_with(
     mount("overlay", Path::new(name), target, &options)
 }
 
-/// A mount of any kind.
+/// Creates a mount of the given filesystem type.
 ///
 /// # Errors
-/// Never, as all fields are given; the library's builder can't say so.
+///
+/// Does not fail in practice, because every field that the builder requires is set.
 pub fn mount(
     kind: &str,
     source: &Path,
@@ -420,7 +431,7 @@ pub fn mount(
         .build()
 }
 
-/// What names the mount of shared memory that every container has unless it asks for another.
+/// Source name of the default /dev/shm mount.
 const SHARED_MEMORY: &str = "shm";
 
 pub(crate) fn is_shared_memory(mount: &Mount) -> bool {
@@ -441,7 +452,7 @@ fn default_mounts(shm_size: u64, privileged: bool) -> Result<Vec<Mount>, OciSpec
             "devpts",
             "devpts",
             "/dev/pts",
-            // The host has some thousands for all (kernel.pty.max).
+            // Limit PTYs, because the whole host shares a few thousand (kernel.pty.max).
             &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5", "max=512"],
         )?,
         one("tmpfs", SHARED_MEMORY, "/dev/shm", &["nosuid", "noexec", "nodev", "mode=1777", &shm])?,
@@ -451,10 +462,11 @@ fn default_mounts(shm_size: u64, privileged: bool) -> Result<Vec<Mount>, OciSpec
     ])
 }
 
-/// What the kernel is to hold it to.
+/// Builds the container's cgroup resource limits.
 ///
 /// # Errors
-/// A device rule that is none.
+///
+/// Returns an error if a device rule is invalid.
 pub fn resources(options: &ContainerOptions) -> Result<LinuxResources, SpecError> {
     let mut memory = LinuxMemoryBuilder::default();
     if options.memory_limit > 0 {
@@ -477,11 +489,11 @@ pub fn resources(options: &ContainerOptions) -> Result<LinuxResources, SpecError
     let period = if options.cpu_period == 0 { CPU_PERIOD } else { options.cpu_period };
     if options.nano_cpus > 0 {
         let quota = i128::from(options.nano_cpus) * i128::from(period) / 1_000_000_000;
-        // Under a millisecond the kernel refuses.
+        // The kernel rejects quotas below one millisecond.
         let quota = i64::try_from(quota).unwrap_or(i64::MAX).max(1000);
         cpu = cpu.period(period).quota(quota);
     } else if options.cpu_quota != 0 || options.cpu_period != 0 {
-        // A period alone is for a quota that comes later.
+        // Keep a period without a quota, since a later update may set the quota.
         let quota = if options.cpu_quota == 0 { -1 } else { options.cpu_quota };
         cpu = cpu.period(period).quota(quota);
     }
@@ -536,7 +548,7 @@ fn block_io(limits: &BlockIo) -> Result<LinuxBlockIo, OciSpecError> {
     built.build()
 }
 
-/// `c 1:3 rwm`
+/// Parses a device cgroup rule such as `c 1:3 rwm`.
 fn rule(text: &str) -> Result<LinuxDeviceCgroup, SpecError> {
     let wrong = || SpecError::DeviceRule(text.to_owned());
     let fields: Vec<&str> = text.split_whitespace().collect();
@@ -558,7 +570,8 @@ fn rule(text: &str) -> Result<LinuxDeviceCgroup, SpecError> {
     Ok(device_rule(true, kind, number(major)?, number(minor)?, &made(access))?)
 }
 
-/// The same access to a device, and the right to make it: most who name a rule make its devices themselves.
+/// Adds the `m` (mknod) permission, because most users of a device rule create the nodes
+/// themselves.
 fn made(access: &str) -> String {
     access.replace('m', "") + "m"
 }
@@ -580,15 +593,17 @@ fn device_rule(
     rule.build()
 }
 
-/// Nothing but the harmless devices. What can be opened can be made (`mknod`), and nothing else, unlike in Docker: a
-/// login of the host's that comes to the container's files is bound by none of these rules.
+/// Builds the device allowlist. Unlike Docker, it allows `mknod` only for devices that the
+/// container may open, because a local user with access to the container's files is not subject to
+/// these rules.
 fn devices(options: &ContainerOptions) -> Result<Vec<LinuxDeviceCgroup>, SpecError> {
     if options.privileged {
         return Ok(vec![device_rule(true, LinuxDeviceType::A, None, None, "rwm")?]);
     }
     let character = LinuxDeviceType::C;
     let mut rules = vec![device_rule(false, LinuxDeviceType::A, None, None, "rwm")?];
-    // What images have in the place of others. For whoever changes the owner or rights of one, overlayfs makes it anew.
+    // Allow creating the placeholder that replaces devices in images. Overlayfs recreates the node
+    // on copy-up after `chown` or `chmod`.
     let nobodys = Some(device::NOBODYS.into());
     for kind in [character, LinuxDeviceType::B] {
         rules.push(device_rule(true, kind, nobodys, None, "m")?);

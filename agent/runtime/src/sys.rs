@@ -1,4 +1,5 @@
-//! System calls that `nix` has no safe form of. The only unsafe code of the crate.
+//! Wrappers for system calls that `nix` does not provide safely. All of the crate's unsafe code is
+//! in this module.
 
 #![allow(unsafe_code)]
 
@@ -29,7 +30,7 @@ fn c_path(path: &Path) -> io::Result<CString> {
     Ok(CString::new(path.as_os_str().as_bytes())?)
 }
 
-/// One instruction of classic BPF.
+/// A classic BPF instruction.
 #[repr(C)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Filter {
@@ -39,8 +40,8 @@ pub(crate) struct Filter {
     pub(crate) k: u32,
 }
 
-/// Puts a filter on the system calls of this process and those it makes.
-/// `flags` are `SECCOMP_FILTER_FLAG_…`.
+/// Installs a seccomp filter on this process and its future children. `flags` are
+/// `SECCOMP_FILTER_FLAG_*` values.
 pub(crate) fn load_seccomp(program: &[Filter], flags: u32) -> io::Result<()> {
     const SECCOMP_SET_MODE_FILTER: libc::c_ulong = 1;
     let header = libc::sock_fprog {
@@ -59,22 +60,22 @@ pub(crate) fn load_seccomp(program: &[Filter], flags: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// `prctl` with one number.
+/// Calls `prctl` with one integer argument.
 pub(crate) fn prctl(option: libc::c_int, value: libc::c_ulong) -> io::Result<()> {
     // SAFETY: the options used here take numbers, no pointers.
     check(unsafe { libc::prctl(option, value, 0, 0, 0) }.into())?;
     Ok(())
 }
 
-/// Gives this process, and those that it makes, a keyring of their own for a session's (keyrings(7)): the
-/// one that it was started with is the host's, and whoever else has it reads and changes its keys.
+/// Joins a new anonymous session keyring (keyrings(7)), so that this process and its children
+/// cannot read or modify the keys inherited from the host.
 pub(crate) fn leave_session_keyring() -> io::Result<()> {
     const KEYCTL_JOIN_SESSION_KEYRING: libc::c_long = 1;
     let new = std::ptr::null::<libc::c_char>();
-    // SAFETY: without a name the kernel reads no memory.
+    // SAFETY: the name is null, so the kernel reads no memory.
     let left = unsafe { libc::syscall(libc::SYS_keyctl, KEYCTL_JOIN_SESSION_KEYRING, new) };
     match check(left) {
-        // The kernel has no keys, or a filter on the host itself lets nobody at them.
+        // The kernel lacks keyring support, or a seccomp filter on the host blocks `keyctl`.
         Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) => Ok(()),
         other => other.map(drop),
     }
@@ -86,7 +87,7 @@ pub(crate) fn set_name(name: &CStr) {
     unsafe { libc::prctl(libc::PR_SET_NAME, name.as_ptr(), 0, 0, 0) };
 }
 
-/// Sets the three capability sets that a process carries; bit n is capability n.
+/// Sets the effective, permitted and inheritable capability sets. Bit n is capability n.
 pub(crate) fn set_capabilities(effective: u64, permitted: u64, inheritable: u64) -> io::Result<()> {
     const VERSION_3: u32 = 0x2008_0522;
     let header = [VERSION_3, 0];
@@ -102,7 +103,7 @@ pub(crate) fn set_capabilities(effective: u64, permitted: u64, inheritable: u64)
     Ok(())
 }
 
-/// The capabilities that this process may use: on a host that is a container itself, not all.
+/// Returns the permitted capability set, which may be incomplete if the host is itself a container.
 pub(crate) fn permitted_capabilities() -> io::Result<u64> {
     const VERSION_3: u32 = 0x2008_0522;
     let header = [VERSION_3, 0];
@@ -130,7 +131,7 @@ pub(crate) fn set_rlimit(resource: u32, soft: u64, hard: u64) -> io::Result<()> 
     Ok(())
 }
 
-/// The highest value that a resource limit of the calling process can have.
+/// Returns the calling process's hard limit for `resource`.
 pub(crate) fn hard_rlimit(resource: u32) -> io::Result<u64> {
     let mut limit = libc::rlimit64 { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: `limit` is valid for the call; nothing is read.
@@ -148,7 +149,7 @@ pub(crate) fn hard_rlimit(resource: u32) -> io::Result<u64> {
     Ok(limit.rlim_max)
 }
 
-/// Hands the kernel an eBPF program of a type (bpf(2)).
+/// Loads an eBPF program of the given type (bpf(2)).
 fn load_program(kind: u32, program: &[u64]) -> io::Result<OwnedFd> {
     const BPF_PROG_LOAD: libc::c_int = 5;
     let license = c"Apache-2.0";
@@ -175,17 +176,18 @@ fn load_program(kind: u32, program: &[u64]) -> io::Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(fd as RawFd) })
 }
 
-/// Loads an eBPF program for a filter of traffic control (tc-bpf(8)), which takes the descriptor.
+/// Loads an eBPF traffic control classifier (tc-bpf(8)) and returns its descriptor.
 ///
 /// # Errors
-/// The kernel has no eBPF, or does not take the program.
+///
+/// Returns an error if the kernel lacks eBPF support or rejects the program.
 pub fn load_classifier(program: &[u64]) -> io::Result<OwnedFd> {
     const BPF_PROG_TYPE_SCHED_CLS: u32 = 3;
     load_program(BPF_PROG_TYPE_SCHED_CLS, program)
 }
 
-/// Loads a program that decides on device access and attaches it to a v2 cgroup, which keeps it
-/// after the descriptors are closed.
+/// Loads an eBPF device filter and attaches it to a v2 cgroup. It stays attached after the
+/// descriptors are closed.
 pub(crate) fn attach_device_program(cgroup: BorrowedFd<'_>, program: &[u64]) -> io::Result<()> {
     const BPF_PROG_ATTACH: libc::c_int = 8;
     const BPF_PROG_TYPE_CGROUP_DEVICE: u32 = 15;
@@ -212,7 +214,7 @@ pub(crate) fn attach_device_program(cgroup: BorrowedFd<'_>, program: &[u64]) -> 
     Ok(())
 }
 
-/// A descriptor for SIGCHLD and SIGTERM, which are blocked from now on.
+/// Blocks `signals` and returns a non-blocking signalfd for them.
 pub(crate) fn signal_fd(signals: &[libc::c_int]) -> io::Result<OwnedFd> {
     // SAFETY: the set is initialised by sigemptyset before it is read.
     unsafe {
@@ -228,7 +230,7 @@ pub(crate) fn signal_fd(signals: &[libc::c_int]) -> io::Result<OwnedFd> {
     }
 }
 
-/// All signals unblocked and at their defaults, as a new program expects.
+/// Unblocks all signals and restores their default dispositions, as a new program expects.
 pub(crate) fn reset_signals() {
     // SAFETY: the set is initialised by sigemptyset; SIG_DFL is always a valid disposition.
     unsafe {
@@ -241,19 +243,19 @@ pub(crate) fn reset_signals() {
     }
 }
 
-/// Ends the process at once: no destructors, no exit handlers.
+/// Exits immediately, without running destructors or exit handlers.
 pub(crate) fn exit_now(code: i32) -> ! {
     // SAFETY: does not return.
     unsafe { libc::_exit(code) }
 }
 
-/// Takes over a descriptor that the parent process left open under that number.
+/// Takes ownership of a descriptor inherited from the parent process.
 pub(crate) fn inherited(fd: RawFd) -> OwnedFd {
-    // SAFETY: called once for a number that the spawning code set up and nobody else uses.
+    // SAFETY: called once for a descriptor that the spawning code set up and nothing else owns.
     unsafe { OwnedFd::from_raw_fd(fd) }
 }
 
-/// Closes on exec all descriptors from `first` on.
+/// Sets close-on-exec on all descriptors from `first` upward.
 pub(crate) fn close_from_on_exec(first: u32) -> io::Result<()> {
     const CLOSE_RANGE_CLOEXEC: u32 = 4;
     // SAFETY: changes a flag of descriptors, closes none.
@@ -261,8 +263,8 @@ pub(crate) fn close_from_on_exec(first: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Closes all descriptors but the standard streams and these. For a process that was forked, and
-/// never returns to what the others belonged to.
+/// Closes all descriptors except the standard streams and `kept`. Use it only in a forked child
+/// that never returns to the code that owns them.
 pub(crate) fn close_others(kept: &[BorrowedFd<'_>]) -> io::Result<()> {
     let mut kept: Vec<u32> = kept.iter().map(|fd| fd.as_raw_fd() as u32).collect();
     kept.sort_unstable();
@@ -284,7 +286,7 @@ pub(crate) fn close_from(first: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives freed memory back to the system.
+/// Returns freed heap memory to the system.
 pub(crate) fn trim_heap() {
     // SAFETY: plain call into the allocator.
     #[cfg(target_env = "gnu")]
@@ -293,8 +295,8 @@ pub(crate) fn trim_heap() {
     }
 }
 
-/// The other side of a terminal, unlocked first (TIOCGPTPEER of ioctl_tty(2): no path that a
-/// container could have covered).
+/// Unlocks and opens the slave side of a PTY. Uses `TIOCGPTPEER` (ioctl_tty(2)) rather than a path,
+/// which a container could have mounted over.
 pub(crate) fn open_terminal_peer(master: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     let unlock: libc::c_int = 0;
     let flags = libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC;
@@ -314,17 +316,19 @@ pub(crate) fn set_window_size(terminal: BorrowedFd<'_>, columns: u16, rows: u16)
     Ok(())
 }
 
-/// Makes a terminal that of the calling process's session.
+/// Makes `terminal` the controlling terminal of the caller's session.
 pub(crate) fn set_controlling_terminal(terminal: BorrowedFd<'_>) -> io::Result<()> {
     // SAFETY: takes a number; 0 does not steal another session's terminal.
     check(unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSCTTY, 0) }.into())?;
     Ok(())
 }
 
-/// Has a unix socket, and those that it accepts, take no descriptors (unix(7), `SO_PASSRIGHTS`).
+/// Disables descriptor passing on a Unix socket and the connections it accepts (unix(7),
+/// `SO_PASSRIGHTS`).
 ///
 /// # Errors
-/// The kernel is older than 6.16.
+///
+/// Returns an error on kernels older than 6.16.
 pub fn refuse_descriptors(socket: BorrowedFd<'_>) -> io::Result<()> {
     const SO_PASSRIGHTS: libc::c_int = 83;
     let (off, length) = (0 as libc::c_int, size_of::<libc::c_int>() as libc::socklen_t);
@@ -336,7 +340,7 @@ pub fn refuse_descriptors(socket: BorrowedFd<'_>) -> io::Result<()> {
     Ok(())
 }
 
-/// One byte, and the descriptor that came with it; no byte when the other end is closed.
+/// Receives one byte and any descriptor sent with it. The byte is `None` at EOF.
 pub(crate) fn receive_descriptor(socket: &UnixStream) -> io::Result<(Option<u8>, Option<OwnedFd>)> {
     let mut byte = [0u8];
     let mut parts = [io::IoSliceMut::new(&mut byte)];
@@ -348,7 +352,7 @@ pub(crate) fn receive_descriptor(socket: &UnixStream) -> io::Result<(Option<u8>,
         ControlMessageOwned::ScmRights(fds) => fds.first().copied(),
         _ => None,
     });
-    // SAFETY: the kernel has just made it for this process.
+    // SAFETY: the kernel has just created this descriptor, and nothing else owns it.
     let descriptor = descriptor.map(|fd| unsafe { OwnedFd::from_raw_fd(fd) });
     Ok(((received > 0).then_some(byte[0]), descriptor))
 }
@@ -366,7 +370,7 @@ pub(crate) fn send_descriptor(
     Ok(())
 }
 
-/// `struct mount_attr` of the kernel.
+/// The kernel's `struct mount_attr`.
 #[repr(C)]
 #[derive(Default)]
 struct MountAttributes {
@@ -381,7 +385,8 @@ fn set_mount_attributes(
     depth: libc::c_int,
     attributes: &MountAttributes,
 ) -> io::Result<()> {
-    // SAFETY: the path is empty, and `attributes` has the layout and length that are said.
+    // SAFETY: the path is an empty C string, and `attributes` has the kernel's layout and the size
+    // passed.
     check(unsafe {
         libc::syscall(
             libc::SYS_mount_setattr,
@@ -395,8 +400,8 @@ fn set_mount_attributes(
     Ok(())
 }
 
-/// Maps the owners of a mount that is attached nowhere: what user 0 owns on disk, user 0 of the
-/// user namespace owns in it (mount_setattr(2), "ID-mapped mounts"; on overlayfs' layers Linux 5.19).
+/// ID-maps a detached mount, so that files owned by UID 0 on disk belong to UID 0 of the user
+/// namespace (mount_setattr(2), "ID-mapped mounts"). Overlayfs layers require Linux 5.19.
 pub(crate) fn map_owners(mounted: BorrowedFd<'_>, user: BorrowedFd<'_>) -> io::Result<()> {
     let attributes = MountAttributes {
         set: libc::MOUNT_ATTR_IDMAP,
@@ -406,7 +411,7 @@ pub(crate) fn map_owners(mounted: BorrowedFd<'_>, user: BorrowedFd<'_>) -> io::R
     set_mount_attributes(mounted, 0, &attributes)
 }
 
-/// Attaches a mount where an open file or folder is.
+/// Attaches a detached mount at the open file or directory `target`.
 pub(crate) fn attach_mount(mounted: BorrowedFd<'_>, target: BorrowedFd<'_>) -> io::Result<()> {
     const FROM_EMPTY_PATH: libc::c_uint = 0x4;
     const TO_EMPTY_PATH: libc::c_uint = 0x40;
@@ -424,9 +429,8 @@ pub(crate) fn attach_mount(mounted: BorrowedFd<'_>, target: BorrowedFd<'_>) -> i
     Ok(())
 }
 
-/// Adds restrictions to a mount and, where asked, to all below it (mount_setattr(2), Linux 5.12):
-/// a read-only bind of a folder is read-only in what is mounted inside it too. Older kernels
-/// restrict the topmost alone.
+/// Adds restrictions such as read-only to a mount and, if `recursive`, to its submounts. Requires
+/// mount_setattr(2) from Linux 5.12.
 pub(crate) fn restrict_mount(
     mounted: BorrowedFd<'_>,
     flags: MsFlags,
@@ -458,25 +462,25 @@ pub(crate) fn restrict_mount(
     let set = set_mount_attributes(mounted, depth, &attributes);
     match set {
         Err(error) if error.raw_os_error() == Some(libc::ENOSYS) => {
-            Err(io::Error::other("this takes Linux 5.12 or newer"))
+            Err(io::Error::other("mount_setattr requires Linux 5.12 or newer"))
         }
         other => other.map(drop),
     }
 }
 
-/// The name of the domain of this UTS namespace.
+/// Sets the domain name of the current UTS namespace.
 pub(crate) fn set_domain_name(name: &str) -> io::Result<()> {
-    // SAFETY: the pointer is valid for as many bytes as are said.
+    // SAFETY: the pointer is valid for `name.len()` bytes.
     check(unsafe { libc::setdomainname(name.as_ptr().cast(), name.len()) }.into())?;
     Ok(())
 }
 
-/// A copy of a mount, where asked with those below it, that is attached nowhere.
+/// Creates a detached copy of the mount at `path`, including its submounts if `recursive`.
 pub(crate) fn clone_mount(path: &Path, recursive: bool) -> io::Result<OwnedFd> {
     open_tree(libc::AT_FDCWD, &c_path(path)?, 0, recursive)
 }
 
-/// The same of what an open file or folder is, as a mount of its own.
+/// Creates a detached bind mount of an open file or directory.
 pub(crate) fn clone_opened(opened: BorrowedFd<'_>, recursive: bool) -> io::Result<OwnedFd> {
     open_tree(opened.as_raw_fd(), c"", libc::AT_EMPTY_PATH, recursive)
 }
@@ -496,18 +500,19 @@ fn open_tree(
     Ok(unsafe { OwnedFd::from_raw_fd(fd as RawFd) })
 }
 
-/// Replaces what `ps` shows as this process's command line: a shim's arguments are paths of the
-/// host's, and none of the container's business.
+/// Overwrites the command line shown by `ps`, so that the container cannot see host paths in the
+/// shim's arguments.
 pub(crate) fn set_command_line(title: &str) {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let Some((_, fields)) = stat.rsplit_once(')') else { return };
-    // arg_start and arg_end, fields 48 and 49 of proc_pid_stat(5); the third comes first here.
+    // `arg_start` and `arg_end` are fields 48 and 49 of proc_pid_stat(5). `fields` starts at field
+    // 3.
     let mut fields = fields.split_whitespace().skip(45).map(str::parse::<usize>);
     let (Some(Ok(start)), Some(Ok(end))) = (fields.next(), fields.next()) else { return };
     if start == 0 || end <= start {
         return;
     }
-    // SAFETY: the kernel put this process's arguments there; nobody reads them any more.
+    // SAFETY: this range holds the process's own arguments, which nothing reads anymore.
     let memory = unsafe { std::slice::from_raw_parts_mut(start as *mut u8, end - start) };
     memory.fill(0);
     let length = title.len().min(memory.len() - 1);

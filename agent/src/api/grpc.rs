@@ -43,7 +43,7 @@ fn caller_of<T>(request: &Request<T>) -> Caller {
     request.extensions().get().cloned().unwrap_or_default()
 }
 
-/// The process that has sent a request, where that is one of this host's.
+/// Returns the client's PID if the request came over the local socket.
 fn process_of<T>(request: &Request<T>) -> Option<i32> {
     let peer = request.extensions().get::<UdsConnectInfo>()?.peer_cred?;
     peer.pid().filter(|pid| *pid > 0)

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_may_name_a_node() {
+    fn parses_target_node_from_uri() {
         for (uri, node) in [
             ("http://agent/shoal.v1.Images/ListImages", None),
             ("http://abc.node/shoal.v1.Images/ListImages", Some("abc")),

@@ -1,4 +1,4 @@
-//! Which managers there are to ask.
+//! Tracks the managers that this node can connect to.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use shoal_proto::v1::Standing;
 use tokio::sync::watch;
 
-/// Where the managers are, and what they make of this node. Clones share it.
+/// Manager addresses and this node's last reported membership. Clones share state.
 #[derive(Clone)]
 pub(crate) struct Managers {
     shared: Arc<Shared>,
@@ -16,18 +16,18 @@ struct Shared {
     addresses: Mutex<Addresses>,
     standing: watch::Sender<Option<Standing>>,
     removed: AtomicBool,
-    /// Where this node is to be found.
+    /// This node's advertised address.
     advertise: String,
 }
 
 #[derive(Default)]
 struct Addresses {
     known: Vec<String>,
-    /// This node is a manager itself: it is asked too, where it is now.
+    /// This node's current address, if it is a manager itself.
     own: Option<String>,
-    /// Which to try next.
+    /// Round-robin index of the next manager to try.
     turn: usize,
-    /// Where a manager has sent this node.
+    /// Address that a manager redirected this node to.
     redirect: Option<String>,
 }
 
@@ -39,14 +39,14 @@ impl Addresses {
 }
 
 impl Managers {
-    /// `advertise` is where this node is to be found.
+    /// Creates an empty list for the node with the advertised address `advertise`.
     pub(crate) fn new(advertise: String) -> Self {
         let (addresses, standing) = (Mutex::default(), watch::channel(None).0);
         let removed = AtomicBool::new(false);
         Self { shared: Arc::new(Shared { addresses, standing, removed, advertise }) }
     }
 
-    /// Where this node is to be found.
+    /// Returns this node's advertised address.
     pub(crate) fn own_address(&self) -> &str {
         &self.shared.advertise
     }
@@ -59,15 +59,15 @@ impl Managers {
         self.lock().all()
     }
 
-    /// Those to ask what this node is: itself last, since a manager that the others have let go finds
-    /// nobody to lead and waits.
+    /// Returns the managers to try for certificate renewal. This node comes last, because a removed
+    /// manager has no leader and would block.
     pub(crate) fn judges(&self) -> Vec<String> {
         let mut all = self.addresses();
         all.sort_by_key(|address| *address == self.shared.advertise);
         all
     }
 
-    /// Whether this node is a manager itself.
+    /// Records whether this node is a manager.
     pub(crate) fn set_own(&self, is_manager: bool) {
         self.lock().own = is_manager.then(|| self.shared.advertise.clone());
     }
@@ -76,13 +76,13 @@ impl Managers {
         self.lock().known = addresses;
     }
 
-    /// From now on that manager's word counts, and nothing that others have said.
+    /// Switches to a single manager and discards the membership reported by the previous ones.
     pub(crate) fn go_over_to(&self, address: String) {
         self.set_addresses(vec![address]);
         self.shared.standing.send_replace(None);
     }
 
-    /// The cluster does not have this node any more.
+    /// Returns whether this node was removed from the cluster.
     pub(crate) fn is_removed(&self) -> bool {
         self.shared.removed.load(Ordering::Relaxed)
     }
@@ -91,12 +91,12 @@ impl Managers {
         self.shared.removed.store(is_removed, Ordering::Relaxed);
     }
 
-    /// What the managers have last said of this node.
+    /// Subscribes to this node's membership as reported by the managers.
     pub(crate) fn standing(&self) -> watch::Receiver<Option<Standing>> {
         self.shared.standing.subscribe()
     }
 
-    /// Takes in what they say now; true when there are other addresses to keep.
+    /// Records a membership update. Returns whether the manager addresses changed.
     pub(crate) fn take(&self, standing: &Standing) -> bool {
         let mut addresses = self.lock();
         let differ = !standing.managers.is_empty() && addresses.known != standing.managers;
@@ -108,7 +108,7 @@ impl Managers {
         differ
     }
 
-    /// Where a manager has sent this node, else the next of those that are known.
+    /// Returns the pending redirect, or else the next manager in round-robin order.
     pub(crate) fn next(&self) -> Option<String> {
         let mut addresses = self.lock();
         if let Some(address) = addresses.redirect.take() {
@@ -120,7 +120,7 @@ impl Managers {
         (!all.is_empty()).then(|| all[turn % all.len()].clone())
     }
 
-    /// A manager has said which to ask next; none: no longer.
+    /// Sets or clears the manager to try next.
     pub(crate) fn redirect(&self, address: Option<String>) {
         self.lock().redirect = address;
     }

@@ -1,5 +1,5 @@
-//! This node's place in its cluster: how it came to it, what is kept of it on disk, and what it
-//! starts with.
+//! Cluster membership: bootstrapping or joining a cluster, and loading the stored membership at
+//! startup.
 
 mod bootstrap;
 mod join;
@@ -22,34 +22,34 @@ pub(crate) use bootstrap::check;
 pub(crate) use reconcile::Keeper;
 pub(crate) use state_dir::NodeFolder;
 
-/// What a node knows of its cluster.
+/// A node's stored cluster membership.
 pub(crate) struct Membership {
     pub(crate) certificate: NodeCertificate,
-    /// Where managers listen.
+    /// Manager addresses.
     pub(crate) managers: Vec<String>,
-    /// None on a worker.
+    /// Manager startup state, or `None` on a worker.
     pub(crate) manager: Option<ManagerPart>,
 }
 
-/// What a manager starts with.
+/// State needed to start a manager.
 pub(crate) struct ManagerPart {
     pub(crate) raft_id: NonZeroU64,
     pub(crate) key: DataKey,
     pub(crate) unlock: Option<UnlockKey>,
     pub(crate) begin: Begin,
-    /// Not known to be carried out yet.
+    /// A bootstrap that is not known to have completed.
     pub(crate) founding: Option<Founding>,
 }
 
-/// What a start finds.
+/// Outcome of loading the stored membership.
 pub(crate) enum Found {
-    /// All that it needs.
+    /// The membership was loaded.
     Member(Box<Membership>),
     /// A manager whose data key is sealed.
     Locked,
 }
 
-/// Makes this host a node, if it is none: the first of a cluster, or one more of another.
+/// Returns the node's identity. On the first start, creates, restores or joins a cluster.
 pub(crate) async fn establish(config: &Config, address: &str) -> anyhow::Result<Identity> {
     let folder = NodeFolder::new(&config.data_dir);
     if !Identity::exists(&config.data_dir) {
@@ -61,13 +61,12 @@ pub(crate) async fn establish(config: &Config, address: &str) -> anyhow::Result<
         }
     } else if config.restore.is_some() && !folder.restore_file().exists() {
         bail!(
-            "{} belongs to a cluster already; to restore a backup, give a --data-dir that is empty",
+            "{} belongs to a cluster already; to restore a backup, use an empty --data-dir",
             config.data_dir.display()
         );
     } else if config.join.is_some() && folder.is_founders()? {
         bail!(
-            "{} belongs to a cluster of its own already; to join another, give a --data-dir that \
-             is empty",
+            "{} belongs to a cluster of its own already; to join another, use an empty --data-dir",
             config.data_dir.display()
         );
     }
@@ -78,7 +77,7 @@ pub(crate) async fn establish(config: &Config, address: &str) -> anyhow::Result<
     Ok(identity)
 }
 
-/// Reads what is kept of the membership.
+/// Loads the membership from disk.
 pub(crate) fn load(
     config: &Config,
     identity: &Identity,
@@ -104,11 +103,11 @@ pub(crate) fn load(
     };
     let certificate = folder.certificate(&identity.cluster, Some(&key))?;
     if certificate.identity().role == NodeRole::Worker {
-        // It was made a worker, and stopped before everything was taken away.
+        // The node was demoted but stopped before its manager state was removed.
         folder.leave_managers()?;
         return Ok(Found::Member(Box::new(Membership { certificate, managers, manager: None })));
     }
-    let raft_id = folder.raft_id()?.context("the folder does not say which manager it is")?;
+    let raft_id = folder.raft_id()?.context("the manager's raft-id file is missing")?;
     let founding = bootstrap::pending(config, &folder, identity, address, raft_id)?;
     let (begin, founding) = match founding {
         Some((begin, founding)) => (begin, Some(founding)),
@@ -120,19 +119,19 @@ pub(crate) fn load(
             (Begin::Join, None)
         }
         None if folder.was_alone() => {
-            tracing::warn!("--force-new-cluster has been done; start the agent without it");
+            tracing::warn!("--force-new-cluster was already applied; start the agent without it");
             (Begin::Join, None)
         }
         None => bootstrap::alone(config, identity, address, raft_id, &folder)?,
     };
     if matches!(begin, Begin::Join | Begin::Alone) && !folder.raft_dir().exists() {
         bail!(
-            "{} is missing, but the node is a manager; restore it, or take the node out of the \
-             cluster and let it join again with an empty --data-dir",
+            "{} is missing, but the node is a manager; restore it, or remove the node from the \
+             cluster and rejoin with an empty --data-dir",
             folder.raft_dir().display()
         );
     }
-    // A key that was given and not needed is not the cluster's.
+    // An unlock key that was not needed has not been verified, so ignore it.
     let unlock = unlock.filter(|_| keys::are_sealed(folder.path())).cloned();
     let manager = Some(ManagerPart { raft_id, key, unlock, begin, founding });
     Ok(Found::Member(Box::new(Membership { certificate, managers, manager })))

@@ -1,4 +1,4 @@
-//! This node's role in the cluster: whether it is a manager may change while the agent runs.
+//! This node's role in the cluster, which can change while the agent runs.
 
 use std::num::NonZeroU64;
 use std::path::PathBuf;
@@ -21,34 +21,34 @@ use tonic::service::Routes;
 use crate::cluster::managers::Managers;
 use crate::cluster::membership::{ManagerPart, NodeFolder};
 
-/// Before a key that could not be written is tried again.
+/// Delay before retrying a failed write of the data key.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// What every manager of this node is started with.
+/// Settings for starting a manager on this node.
 pub(crate) struct Setup {
     pub(crate) data_dir: PathBuf,
     pub(crate) node: NodeId,
     pub(crate) info: NodeInfo,
-    /// Where others find this node.
+    /// This node's advertised address.
     pub(crate) address: String,
-    /// How long to wait for a leader before one is elected.
+    /// Time without a leader before an election starts.
     pub(crate) election_timeout: Option<Duration>,
 }
 
-/// What the node is to the cluster.
+/// The node's current role.
 #[derive(Clone)]
 pub(crate) enum Role {
-    /// It is not known yet: the agent has just started.
+    /// The role is not known yet because the agent is starting.
     Unknown,
     /// A manager that needs the unlock key.
     Locked,
-    /// It works for managers elsewhere.
+    /// A worker.
     Worker,
-    /// A manager that runs.
+    /// A running manager.
     Manager(Arc<Running>),
 }
 
-/// A manager with what is served of it.
+/// A running manager and its gRPC services.
 pub(crate) struct Running {
     manager: Arc<Manager>,
     raft_id: NonZeroU64,
@@ -59,17 +59,17 @@ pub(crate) struct Running {
 }
 
 impl Running {
-    /// The cluster as far as it is known here.
+    /// Returns a snapshot of this manager's cluster state.
     pub(crate) fn store(&self) -> Store {
         self.manager.store()
     }
 
-    /// A certificate and its key for a server of this node's: see [`Manager::vouch`].
+    /// Issues a server certificate and key for this node. See [`Manager::vouch`].
     pub(crate) fn vouch(&self, names: Vec<String>, validity: Duration) -> Option<(String, String)> {
         self.manager.vouch(names, validity)
     }
 
-    /// Waits until `done` says so of it, or the manager has stopped.
+    /// Waits until the store satisfies `done` or the manager stops.
     pub(crate) async fn until(&self, done: impl Fn(&Store) -> bool) {
         self.manager.store_until(done).await;
     }
@@ -81,7 +81,7 @@ impl Drop for Running {
     }
 }
 
-/// This node's, with the manager that it may have. Clones share it.
+/// Shared handle to this node's role and its manager, if any.
 #[derive(Clone)]
 pub(crate) struct OwnRole {
     setup: Arc<Setup>,
@@ -95,7 +95,7 @@ impl OwnRole {
         Self { setup: Arc::new(setup), managers, current }
     }
 
-    /// What it is now, as soon as that is known.
+    /// Returns the current role, waiting until it is known.
     pub(crate) async fn now(&self) -> Role {
         let mut current = self.current.subscribe();
         let known = current.wait_for(|now| !matches!(now, Role::Unknown)).await;
@@ -107,7 +107,7 @@ impl OwnRole {
         self.current.send_replace(Role::Locked);
     }
 
-    /// The manager is about to start: who asks waits.
+    /// Marks the manager as starting, so that requests wait for it.
     pub(crate) fn unlock(&self) {
         self.current.send_replace(Role::Unknown);
     }
@@ -116,12 +116,12 @@ impl OwnRole {
         self.current.send_replace(Role::Worker);
     }
 
-    /// The number of the manager here; none when there is none.
+    /// Returns the local manager's Raft ID, if there is one.
     pub(crate) fn raft_id(&self) -> Option<NonZeroU64> {
         self.running().map(|running| running.raft_id)
     }
 
-    /// What the manager here encrypts with.
+    /// Returns the local manager's data encryption key.
     pub(crate) fn data_key(&self) -> Option<DataKey> {
         self.running().map(|running| running.key.clone())
     }
@@ -133,7 +133,7 @@ impl OwnRole {
         }
     }
 
-    /// Returns when a manager here has stopped by itself.
+    /// Waits until the local manager stops unexpectedly.
     pub(crate) async fn manager_fails(&self) {
         let mut current = self.current.subscribe();
         loop {
@@ -157,7 +157,8 @@ impl OwnRole {
         }
     }
 
-    /// Returns when another manager says that this node is none any more: where to ask whether it is so.
+    /// Waits until another manager claims that this node is no longer a manager. Returns the
+    /// address at which to verify the claim.
     pub(crate) async fn dismissed(&self) -> String {
         let mut current = self.current.subscribe();
         loop {
@@ -176,29 +177,30 @@ impl OwnRole {
         }
     }
 
-    /// A secret, config or the like as the manager here has it; none when there is no manager here.
+    /// Looks up a secret, config or other payload in the local manager's store. Returns `None` on a
+    /// worker.
     pub(crate) fn payload(&self, id: &str) -> Option<Payload> {
         let id: PayloadId = id.parse().ok()?;
         self.running()?.store().payload(id).map(|payload| (&**payload).into())
     }
 
-    /// Whether there is a manager here that can't write its log.
+    /// Returns whether the local manager cannot write its Raft log.
     pub(crate) fn has_stuck_log(&self) -> bool {
         self.running().is_some_and(|running| running.manager.has_stuck_log())
     }
 
-    /// The epoch of the cluster that the manager here knows; none on a worker.
+    /// Returns the local manager's cluster epoch, or `None` on a worker.
     pub(crate) fn epoch(&self) -> Option<u64> {
         self.running().map(|running| running.manager.epoch())
     }
 
-    /// A certificate for this node of the manager here, whose own store has the root; none when
-    /// there is none, or it does not know.
+    /// Issues a certificate for this node from the local manager's root CA. Returns `None` on a
+    /// worker or if the store is not ready.
     pub(crate) fn issue(&self) -> Option<NodeCertificate> {
         self.running()?.manager.issue(self.setup.node)
     }
 
-    /// Starts a manager that the cluster has just made of this node.
+    /// Starts the manager after this node has been promoted.
     pub(crate) async fn promote(
         &self,
         folder: &NodeFolder,
@@ -210,7 +212,7 @@ impl OwnRole {
             None => keys::load_or_create(folder.path(), None)?,
         };
         let part = ManagerPart {
-            raft_id: folder.raft_id()?.context("the folder does not say which manager it is")?,
+            raft_id: folder.raft_id()?.context("the manager's raft-id file is missing")?,
             key,
             unlock: None,
             begin: Begin::Join,
@@ -255,7 +257,7 @@ impl OwnRole {
         Ok(())
     }
 
-    /// Stops the manager here, if there is one; afterwards its folder is not in use.
+    /// Stops the local manager, if any, and waits until it has released its files.
     pub(crate) async fn stop_manager(&self) {
         if let Some(running) = self.running() {
             self.managers.set_own(false);
@@ -272,8 +274,8 @@ fn manager_of(current: &Role) -> Option<Arc<Manager>> {
     }
 }
 
-/// What a manager's files need while it runs: what the cluster was founded with goes when it is in
-/// the store, and the data key is sealed as the cluster wants it.
+/// Maintains a running manager's files: removes the bootstrap files once they are committed, and
+/// seals the data key according to the autolock setting.
 async fn keep_up(
     folder: NodeFolder,
     manager: Arc<Manager>,
@@ -286,18 +288,19 @@ async fn keep_up(
     }
     folder.is_founded();
     if alone && let Err(error) = folder.note_alone() {
-        tracing::warn!(error = format!("{error:#}"), "the next start would begin anew once more");
+        tracing::warn!(error = format!("{error:#}"), "cannot record that --force-new-cluster was applied; it would run again at the next \
+             start with that flag");
     }
     while manager.unlock_key_differs(unlock.as_ref()).await {
         let state = manager.store();
         let wanted = state.cluster().and_then(|cluster| UnlockKey::of(&cluster.state));
         match keys::store(folder.path(), &key, wanted.as_ref()) {
             Ok(()) => {
-                tracing::info!(locked = wanted.is_some(), "the manager's key is kept anew");
+                tracing::info!(locked = wanted.is_some(), "updated the manager's data key for the autolock setting");
                 unlock = wanted;
             }
             Err(error) => {
-                tracing::error!(%error, "the manager's key can't be kept as it should");
+                tracing::error!(%error, "cannot save the manager's data key");
                 tokio::time::sleep(RETRY).await;
             }
         }

@@ -1,26 +1,26 @@
-//! Generic resources as people declare them: `gpu=2`, or `gpu=UUID-1` once for each with a name.
+//! Parses generic resource declarations: a count (`gpu=2`) or named instances (`gpu=UUID-1`).
 
 use std::collections::BTreeMap;
 
 use shoal_proto::v1::GenericResource;
 
-const FORM: &str = "want NAME=VALUE: how many, as in gpu=2, or one of several, as in gpu=UUID-1";
-const NAME: &str = "the name is empty, or has more than letters, digits, '_', '.' and '-'";
-const COUNT: &str = "want a whole number of 1 or more";
-const VALUE: &str = "the value is empty, or has a space or comma; give the option once for each";
-const MIXED: &str = "a name is given either one number, or values that are no numbers";
-const TWICE: &str = "it is given twice";
+const FORM: &str = "expected NAME=VALUE with a count, as in gpu=2, or an instance name, as in gpu=UUID-1";
+const NAME: &str = "the name must be non-empty and contain only letters, digits, '_', '.' and '-'";
+const COUNT: &str = "expected a whole number of 1 or more";
+const VALUE: &str = "the value must be non-empty and contain no spaces or commas; repeat the option for each value";
+const MIXED: &str = "a resource must have either a single count or only named values";
+const TWICE: &str = "duplicate value";
 
-/// A declaration that can't be meant.
+/// An invalid generic resource declaration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("--generic-resource {text:?}: {rule}")]
 pub(crate) struct GenericError {
-    /// As given.
+    /// The original declaration.
     text: String,
     rule: &'static str,
 }
 
-/// In the order of kinds, each with its names in order.
+/// Parses the declarations. The result is sorted by kind, and each kind's names are sorted.
 pub(crate) fn parse(declared: &[String]) -> Result<Vec<GenericResource>, GenericError> {
     let mut kinds = BTreeMap::new();
     for text in declared {
@@ -61,19 +61,21 @@ fn add(kinds: &mut BTreeMap<String, GenericResource>, text: &str) -> Result<(), 
     Ok(())
 }
 
-/// Part of a variable's name in the containers.
+/// Returns whether `text` is a valid kind. Kinds become part of an environment variable name.
 fn is_kind(text: &str) -> bool {
     let inner = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
     !text.is_empty() && text.chars().all(inner)
 }
 
-/// One of the words, with commas between, that such a variable has.
+/// Returns whether `text` is a valid instance name. Names are passed to containers as a
+/// comma-separated list.
 fn is_name(text: &str) -> bool {
     let outer = |c: char| c == ',' || c.is_whitespace() || c.is_control();
     !text.is_empty() && !text.contains(outer)
 }
 
-/// Also one that is too large, negative or broken: nobody means a name by it.
+/// Returns whether `text` looks numeric. Includes negative, fractional and oversized numbers, so
+/// that they are rejected rather than taken as names.
 fn is_number(text: &str) -> bool {
     let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
     digits.chars().all(|c| c.is_ascii_digit() || c == '.') && digits.parse::<f64>().is_ok()
@@ -83,7 +85,7 @@ fn is_number(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Each as `KIND COUNT NAMES`.
+    /// Parses the declarations and formats each resource as `KIND COUNT NAMES`.
     fn parsed(declared: &[&str]) -> Result<Vec<String>, String> {
         let declared: Vec<String> = declared.iter().map(|text| (*text).to_owned()).collect();
         let resources = parse(&declared).map_err(|error| error.to_string())?;
@@ -94,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_a_count_and_anything_else_a_name() {
+    fn parses_counts_and_names() {
         let declared = ["ssd=disk-b", "gpu=2", "ssd = disk-a", "id=5e12=x", "GPU.a_b-c=18"];
         let expected = ["GPU.a_b-c 18", "gpu 2", "id 0 5e12=x", "ssd 0 disk-a disk-b"];
         assert_eq!(parsed(&declared).unwrap(), expected);
@@ -102,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_meant_is_refused_by_the_flags_name() {
+    fn rejects_invalid_declarations() {
         let cases: [(&[&str], &str, &str); 15] = [
             (&["gpu"], "gpu", FORM),
             (&["=2"], "=2", NAME),

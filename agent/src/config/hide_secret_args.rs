@@ -1,16 +1,18 @@
-//! Everybody with a login sees the arguments of every program, but not its variables. What opens a cluster is given as a
-//! flag all the same, since that is easily done: so the program starts itself again with it among the variables.
+//! Hides secrets passed on the command line. Any local user can read a process's arguments but not
+//! its environment, so the agent re-executes itself with join tokens and unlock keys moved to
+//! environment variables.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-/// Flags, and the variables that say the same.
+/// Secret flags and their equivalent environment variables.
 const HIDDEN: [(&str, &str); 2] =
     [("--token", "SHOAL_TOKEN"), ("--unlock-key", "SHOAL_UNLOCK_KEY")];
 
-/// Returns when there is nothing to hide, or why it could not be done.
+/// Re-executes the agent without secret arguments. Returns `None` if there are none, or the error
+/// if exec fails.
 pub(crate) fn hide_secrets() -> Option<std::io::Error> {
     let mut arguments = std::env::args_os();
     let name = arguments.next()?;
@@ -22,7 +24,7 @@ pub(crate) fn hide_secrets() -> Option<std::io::Error> {
     Some(again.arg0(name).args(rest).envs(variables).exec())
 }
 
-/// The arguments that all may see, and the others as variables.
+/// Splits the arguments into public ones and environment variables for the secrets.
 fn split(
     arguments: impl Iterator<Item = OsString>,
 ) -> (Vec<OsString>, Vec<(&'static str, OsString)>) {
@@ -40,7 +42,7 @@ fn split(
         });
         match hidden {
             Some((variable, Some(value))) => variables.push((variable, value)),
-            // Without a value it is wrong, which is for the parser to say.
+            // Leave a missing value for the argument parser to report.
             Some((variable, None)) => match arguments.next() {
                 Some(value) => variables.push((variable, value)),
                 None => rest.push(argument),

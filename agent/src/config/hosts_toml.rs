@@ -1,5 +1,5 @@
-//! Registries and their mirrors as containerd is told of them: `HOST:PORT/hosts.toml` beside the certificates
-//! (containerd, docs/hosts.md). Who has such files need not say the same again in other words.
+//! Reads registry and mirror settings from containerd-style `HOST:PORT/hosts.toml` files in the
+//! certificates directory (containerd's docs/hosts.md).
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,19 +11,19 @@ use shoal_image::{ClientCertificate, HostConfig, Mirror};
 use toml::Spanned;
 
 const FILE: &str = "hosts.toml";
-/// Docker Hub's names in addresses.
+/// Hostnames of Docker Hub.
 const DOCKER_HUB: [&str; 3] = ["docker.io", "index.docker.io", "registry-1.docker.io"];
 
-/// What a file says of a registry.
+/// Contents of a hosts.toml file.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Hosts {
     server: Option<String>,
-    /// Of the server.
+    /// CA certificates for the server.
     ca: Files,
     client: Client,
     skip_verify: bool,
-    /// Whom to ask before it, in the order in which they are written.
+    /// Mirrors to try before the server, in file order.
     host: BTreeMap<String, Spanned<Host>>,
 }
 
@@ -58,7 +58,7 @@ impl Default for Files {
     }
 }
 
-/// Certificates with their keys in the same file, or in one of their own.
+/// Client certificates, as combined PEM files or as certificate and key pairs.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
 enum Client {
@@ -73,10 +73,12 @@ impl Default for Client {
     }
 }
 
-/// What the files in a folder say, by registry and mirror.
+/// Reads all hosts.toml files under a directory and returns the settings by registry or mirror
+/// host.
 ///
 /// # Errors
-/// One can't be read, is wrong, or asks for what is not done.
+///
+/// Returns an error if a file is unreadable or invalid, or uses an unsupported option.
 pub(super) fn read(folder: &Path) -> anyhow::Result<BTreeMap<String, HostConfig>> {
     let mut all = BTreeMap::new();
     let entries = match fs::read_dir(folder) {
@@ -98,7 +100,7 @@ pub(super) fn read(folder: &Path) -> anyhow::Result<BTreeMap<String, HostConfig>
         let registry = entry.file_name().to_string_lossy().into_owned();
         let told = toml::from_str(&text).map_err(anyhow::Error::from);
         let told = told.and_then(|hosts: Hosts| hosts.tell(&registry, &folder, &mut all));
-        told.with_context(|| format!("{} is wrong", path.display()))?;
+        told.with_context(|| format!("invalid registry configuration {}", path.display()))?;
     }
     Ok(all)
 }
@@ -111,7 +113,8 @@ impl Hosts {
         all: &mut BTreeMap<String, HostConfig>,
     ) -> anyhow::Result<()> {
         if registry == "_default" {
-            bail!("there is no _default: call the folder as its registry, such as docker.io");
+            bail!("_default is not supported: name the directory after its registry, such as \
+                 docker.io");
         }
         let mut hosts: Vec<_> = self.host.into_iter().collect();
         hosts.sort_by_key(|(_, host)| host.span().start);
@@ -128,7 +131,7 @@ impl Hosts {
             let settings = all.entry(place.host.clone()).or_default();
             place.settle(settings, folder, host.ca, host.client, host.skip_verify)?;
         }
-        // Without a name it is the registry itself.
+        // `server` defaults to the registry itself.
         let place = Place::read(self.server.as_deref().unwrap_or(registry), false)?;
         let is_hub = [registry, place.host.as_str()].iter().all(|one| DOCKER_HUB.contains(one));
         let is_own = is_hub || place.host == registry;
@@ -143,24 +146,25 @@ impl Hosts {
     }
 }
 
-/// What an address says.
+/// A parsed registry or mirror URL.
 #[derive(Debug, PartialEq, Eq)]
 struct Place {
-    /// As in images' names.
+    /// Host and port as written in image references.
     host: String,
-    /// Repositories are below it; may be empty.
+    /// Repository prefix. May be empty.
     prefix: String,
     is_plain: bool,
 }
 
 impl Place {
-    /// `overrides`: the address has the API's path, which may have a name behind it (`https://HOST/v2/NAME`).
+    /// Parses a URL. With `overrides`, it includes the API path and an optional prefix
+    /// (`https://HOST/v2/NAME`).
     fn read(address: &str, overrides: bool) -> anyhow::Result<Self> {
         let (scheme, rest) = address.split_once("://").unwrap_or(("https", address));
         let is_plain = match scheme {
             "http" => true,
             "https" => false,
-            _ => bail!("{address:?} is neither https:// nor http://"),
+            _ => bail!("invalid URL {address:?}: expected https:// or http://"),
         };
         let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
         let path = path.trim_end_matches('/');
@@ -170,9 +174,10 @@ impl Place {
             false => Some(path).filter(|path| path.is_empty()),
         };
         let Some(prefix) = prefix else {
-            bail!("{address:?}: want https://HOST, or https://HOST/v2/NAME with override_path");
+            bail!("invalid URL {address:?}: expected https://HOST, or https://HOST/v2/NAME with \
+                 override_path");
         };
-        // In images' names it would be a part of the path.
+        // Without a dot or a port, an image reference would treat the host as part of the path.
         let port = match host.contains(['.', ':']) || host == "localhost" {
             true => "",
             false if is_plain => ":80",
@@ -186,7 +191,7 @@ impl Place {
         Ok(format!("{}{slash}{}", self.host, self.prefix).parse()?)
     }
 
-    /// Files are named from the folder on.
+    /// Merges the transport options into `settings`. Relative paths are resolved against `folder`.
     fn settle(
         &self,
         settings: &mut HostConfig,
@@ -196,7 +201,7 @@ impl Place {
         skips_verify: bool,
     ) -> anyhow::Result<()> {
         if skips_verify {
-            bail!("skip_verify is not done: name the certificate of {} as its ca", self.host);
+            bail!("skip_verify is not supported: set ca to the certificate of {}", self.host);
         }
         let ca = match ca {
             Files::One(path) => vec![path],
@@ -237,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn mirrors_are_asked_in_the_order_of_the_file() {
+    fn keeps_mirrors_in_file_order() {
         let all = told(
             "docker.io",
             r#"
@@ -269,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_is_the_registry_or_another_to_ask() {
+    fn different_server_becomes_mirror() {
         let own = told("r.lan:5000", "server = \"http://r.lan:5000\"\nca = \"ca.crt\"").unwrap();
         let own = &own["r.lan:5000"];
         assert!(own.plain_http && own.mirrors.is_empty() && own.ca_files.len() == 1);
@@ -278,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_done_is_said() {
+    fn rejects_unsupported_options() {
         for (text, word) in [
             ("[host.\"https://a.lan\"]\nskip_verify = true", "skip_verify"),
             ("skip_verify = true", "skip_verify"),

@@ -1,4 +1,4 @@
-//! How images' registries are reached, by the agent's settings.
+//! Builds the registry client configuration from the agent's settings.
 
 use std::path::PathBuf;
 
@@ -8,10 +8,12 @@ use shoal_image::{ClientCertificate, HostConfig, MirrorError, PublicKey, Registr
 use super::{Config, Registry, hosts_toml};
 
 impl Config {
-    /// `socket`: where this node has images of the cluster's own registry from.
+    /// Returns the registry client configuration. `socket` is the local socket of the cluster
+    /// registry.
     ///
     /// # Errors
-    /// Settings that make no sense, and keys that can't be read.
+    ///
+    /// Returns an error if a setting is invalid or a key file is unreadable.
     pub(crate) fn registry_config(&self, socket: PathBuf) -> anyhow::Result<RegistryConfig> {
         let mut hosts = hosts_toml::read(&self.certs_dir)?;
         for (name, registry) in &self.registries {
@@ -34,7 +36,7 @@ fn host(registry: &Registry) -> anyhow::Result<HostConfig> {
             Some(ClientCertificate { certificate: certificate.clone(), key: key.clone() })
         }
         (None, None) => None,
-        _ => bail!("cert and key go together"),
+        _ => bail!("cert and key must be set together"),
     };
     let mirrors = registry.mirrors.iter().map(|mirror| mirror.parse());
     Ok(HostConfig {

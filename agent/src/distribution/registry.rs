@@ -1,14 +1,15 @@
-//! The cluster's own registry (OCI distribution-spec 1.1): where nodes have images of `cluster/…` from, and, on a
-//! port that is off until asked for, docker, podman, skopeo and other clusters.
+//! The built-in cluster registry (OCI distribution-spec 1.1). Nodes pull `cluster/…` images from
+//! it. An optional port exposes it to docker, podman, skopeo and other clusters.
 //!
-//! Names and manifests are in the managers' store: every node answers alike, and half a push is seen by nobody.
-//! Blobs lie on the managers, each of which copies what it lacks from the others. Workers pass requests on.
+//! Tags and manifests live in the Raft store, so all nodes agree and partial pushes are invisible.
+//! Blobs are stored on the managers, which replicate them from each other. Workers forward requests
+//! to a manager.
 //!
-//! Anybody can reach the port, also from containers:
+//! The port is reachable by untrusted clients, including containers:
 //!
-//! - nothing of a request is taken in before it is known whom it is from;
-//! - a node may pull what it can name, for its containers, and push only as a user: who has taken over a worker is not
-//!   to change what the others run.
+//! - Request bodies are not read before authentication.
+//! - A node may pull images by name, but pushing requires user credentials, so that a compromised
+//!   worker cannot change what other nodes run.
 
 mod blobs;
 mod error;
@@ -42,7 +43,7 @@ use route::Route;
 use uploads::Uploads;
 use users::{Right, Suspect, User, Users};
 
-/// Clones share it.
+/// The cluster registry service. Clones share state.
 #[derive(Clone)]
 pub(crate) struct Registry {
     shared: Arc<Shared>,
@@ -56,30 +57,30 @@ struct Shared {
     credentials: watch::Receiver<Option<Credentials>>,
     users: Users,
     uploads: Uploads,
-    /// Of workers.
+    /// Concurrency limits per worker.
     turns: Turns<NodeId>,
-    /// Connections to managers, by their addresses.
+    /// Cached connections to managers, by address.
     channels: Mutex<BTreeMap<String, Channel>>,
 }
 
-/// Who asks.
+/// The origin of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Caller {
-    /// This node's agent, for whoever may use its socket.
+    /// The local agent, on behalf of a user of its socket.
     Own,
-    /// Another node, for its containers.
+    /// Another node, pulling for its containers.
     Node(NodeId),
-    /// Anybody, and the node that has passed him on if it was not this one's port that he came to.
+    /// An external client, and the node that forwarded its request, if any.
     Stranger(IpAddr, Option<NodeId>),
 }
 
-/// A request that is answered on this manager.
+/// Context of an authenticated request handled on this manager.
 struct Call<'a> {
     registry: &'a Registry,
     manager: &'a Arc<Running>,
     user: User,
     is_own: bool,
-    /// No other manager is asked.
+    /// Whether the request must be served without consulting other managers.
     is_for_here: bool,
 }
 
@@ -108,7 +109,7 @@ impl Registry {
         match self.serve(request, caller).await {
             Ok(answer) => answer,
             Err(refusal) => {
-                tracing::debug!(path, %refusal, "the registry refuses a request");
+                tracing::debug!(path, %refusal, "registry request rejected");
                 refusal.into_response()
             }
         }
@@ -133,7 +134,7 @@ impl Registry {
             (false, _) => Right::Push,
         };
         if user.right < right {
-            // A node may be somebody as well.
+            // Challenge a node, which can retry with user credentials.
             return Err(match caller {
                 Caller::Node(_) => Refusal::NoLogin,
                 Caller::Own | Caller::Stranger(..) => Refusal::PullOnly(user.name),
@@ -144,7 +145,7 @@ impl Registry {
         call.answer(route, request).await
     }
 
-    /// Whom a request is from, and what he may do.
+    /// Authenticates a request and returns its user and permissions.
     async fn user(
         &self,
         manager: &Running,
@@ -204,7 +205,7 @@ fn json(value: &serde_json::Value) -> Response<Body> {
     whole(StatusCode::OK, &[(CONTENT_TYPE, "application/json")], value.to_string())
 }
 
-/// An answer with all of its body.
+/// Builds a response with an in-memory body.
 fn whole(
     status: StatusCode,
     headers: &[(HeaderName, &str)],
@@ -215,7 +216,7 @@ fn whole(
     let mut answer = Response::new(Body::from(body));
     *answer.status_mut() = status;
     for (name, value) in headers.iter().chain([&(CONTENT_LENGTH, length.as_str())]) {
-        // What a manifest says of itself may be anything.
+        // Values from a manifest may not be valid header values.
         if let Ok(value) = HeaderValue::from_str(value) {
             answer.headers_mut().append(name.clone(), value);
         }
@@ -223,9 +224,9 @@ fn whole(
     answer
 }
 
-/// A field of a request's query.
+/// Returns a query parameter of the request.
 fn field(request: &Request<Body>, name: &str) -> Option<String> {
-    // A plus is one here: media types have them, and nobody has spaces.
+    // Keep `+` literal: media types contain it, and no parameter contains spaces.
     let query = request.uri().query()?.replace('+', "%2B");
     let mut fields = form_urlencoded::parse(query.as_bytes());
     fields.find(|(key, _)| key == name).map(|(_, value)| value.into_owned())

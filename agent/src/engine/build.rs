@@ -1,4 +1,4 @@
-//! Builds: what [`shoal_image`] solves, with this node's containers for the commands.
+//! Runs the commands of [`shoal_image`] builds in containers on this node.
 
 mod run;
 mod ssh;

@@ -2,7 +2,7 @@
 
 use tokio_util::sync::CancellationToken;
 
-/// Who waits for an answer.
+/// Handle for detecting that a request's client has disconnected.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Caller {
     gone: CancellationToken,
@@ -14,12 +14,13 @@ impl Caller {
         Self { gone }
     }
 
-    /// Waits until it has gone, and for ever when it stays.
+    /// Waits until the client disconnects. Never returns otherwise.
     pub(crate) async fn gone(&self) {
         self.gone.cancelled().await;
     }
 
-    /// Asked at the end of what it sends: a stream ends alike when its sender has no more and when that has gone.
+    /// Returns whether the client has disconnected. Check this at the end of a request stream,
+    /// because a disconnect can look like a normal end.
     pub(crate) fn is_gone(&self) -> bool {
         self.gone.is_cancelled()
     }

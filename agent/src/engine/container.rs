@@ -1,7 +1,6 @@
-//! Containers, whoever wants them: from one description ([`shoal_proto::v1::ContainerSpec`]) and an
-//! image to what the runtime is asked for, and from there to one that runs, and that has ended.
-//! Single containers and tasks differ in who decides when that is, and in where their addresses and
-//! ports come from.
+//! Container lifecycle shared by standalone containers and tasks. Converts a
+//! [`shoal_proto::v1::ContainerSpec`] and an image into a runtime request, and starts and stops the
+//! container. Callers decide when to do so, and supply the addresses and ports.
 
 mod cdi;
 mod commit;
@@ -38,6 +37,6 @@ pub(crate) use start::{StartError, attach, blocking, may_run, start, state};
 pub(crate) use stop::{grace, kill, killed, longest_stop, send_signal, stop, stop_signal};
 pub(crate) use userns::ids;
 
-/// The exit code, as Docker has it, of a container of which nobody knows how it has ended: its host restarted, or
-/// its shim was killed. It counts as a failure.
+/// Exit code reported when the real one is unknown, because the host rebooted or the shim was
+/// killed. Matches Docker and counts as a failure.
 pub(crate) const UNKNOWN_END: i32 = 255;

@@ -1,4 +1,4 @@
-//! What a node works with, shared by all its tasks.
+//! Node-wide services and state, shared by all containers.
 
 mod cluster_view;
 pub(crate) mod disk;
@@ -49,7 +49,7 @@ pub(crate) use userns::Users;
 pub(crate) use volume::{Volume, VolumeError, Volumes, is_by_name};
 pub(crate) use writable_dirs::WrittenFolders;
 
-/// A handle; clones share it.
+/// Handle to the node's shared state.
 #[derive(Clone)]
 pub(crate) struct Node {
     shared: Handle<Shared>,
@@ -58,7 +58,7 @@ pub(crate) struct Node {
 pub(crate) struct Shared {
     pub(crate) id: NodeId,
     pub(crate) name: String,
-    /// Where other nodes find this one; none when that is no IPv4 address, or this host alone.
+    /// Address at which peers reach this node. `None` unless it is a non-loopback IPv4 address.
     pub(crate) address: Option<Ipv4Addr>,
     pub(crate) hosts: Hosts,
     pub(crate) data_dir: PathBuf,
@@ -72,9 +72,9 @@ pub(crate) struct Shared {
     pub(crate) volumes: Volumes,
     pub(crate) written: WrittenFolders,
     pub(crate) payloads: Payloads,
-    /// As declared.
+    /// Generic resources from the agent's configuration.
     pub(crate) generic_resources: Vec<GenericResource>,
-    /// As declared.
+    /// Engine labels from the agent's configuration.
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) users: Users,
     pub(crate) reports: Reports,
@@ -82,14 +82,14 @@ pub(crate) struct Shared {
     pub(crate) lease: Lease,
     pub(crate) statuses: StatusStore,
     pub(crate) uplink: Arc<Uplink>,
-    /// Once it is in force.
+    /// The cluster's network state, published once it has been applied.
     pub(crate) cluster: watch::Sender<ClusterView>,
-    /// Why containers on networks would not reach all that they should; none when they do.
+    /// Error that is impairing container connectivity, if any.
     pub(crate) network_trouble: watch::Sender<Option<String>>,
     /// Why this node accepts no new tasks, or `None` if it accepts them. See [`disk`].
     pub(crate) unschedulable_reason: watch::Sender<Option<UnschedulableReason>>,
     pub(crate) restarts: Restarts,
-    /// Tasks that the managers have forgotten and that have not ended yet.
+    /// Tasks that are no longer assigned to this node but have not exited yet.
     pub(crate) leaving: Mutex<BTreeMap<String, Task>>,
 }
 
@@ -103,18 +103,19 @@ impl Node {
         self.leaving.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The folder of a task's log.
+    /// Returns a container's log directory.
     pub(crate) fn log_dir(&self, task: &str) -> PathBuf {
         self.data_dir.join("logs").join(task)
     }
 
-    /// A task's log.
+    /// Returns the path of a container's log file.
     pub(crate) fn log_path(&self, task: &str) -> PathBuf {
         self.log_dir(task).join("log")
     }
 
-    /// Files made for a task: hosts, resolv.conf. It can write to them, so they are on disk: the run folder
-    /// is in the host's memory (CVE-2020-8557).
+    /// Returns the directory of a container's generated hosts and resolv.conf files. The container
+    /// can write to them, so they are on disk rather than in the memory-backed run directory
+    /// (CVE-2020-8557).
     pub(crate) fn files_dir(&self, task: &str) -> PathBuf {
         self.data_dir.join("files").join(task)
     }

@@ -1,6 +1,6 @@
-//! Single containers: what people make with `run` and `create` on this node. Each has a record on
-//! disk, which an agent that starts anew goes on from, and while it runs a keeper, which sees its
-//! end and brings it back where its restart policy says so.
+//! Standalone containers, created on this node with `run` and `create`. Each has an on-disk record
+//! from which a restarted agent resumes. While it runs, a supervisor task records its exit and
+//! applies its restart policy.
 
 mod attachment;
 mod connect;
@@ -41,7 +41,7 @@ use crate::engine::container::UnknownMode;
 use crate::engine::node::{Node, Records};
 use crate::host::opaque_arc::Handle;
 
-/// A refusal, in the terms of gRPC's codes.
+/// An error from a standalone container operation. The variants map to gRPC status codes.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SingleError {
     #[error("no such container: {0}")]
@@ -62,7 +62,7 @@ pub(crate) enum SingleError {
     Failed(String),
 }
 
-/// All single containers of the node. Clones share them.
+/// The node's standalone containers. Clones share state.
 #[derive(Clone)]
 pub(crate) struct Singles {
     shared: Handle<Shared>,
@@ -70,40 +70,41 @@ pub(crate) struct Singles {
 
 struct Shared {
     node: Node,
-    /// The manager here, if there is one.
+    /// This node's role, for access to the local manager.
     role: OwnRole,
     store: Store,
     list: Mutex<BTreeMap<String, Arc<Single>>>,
-    /// Ids of those whose records can't be read.
+    /// IDs of containers whose records are unreadable.
     lost: Vec<String>,
-    /// One at a time makes, renames or removes: names are unique.
+    /// Serializes name changes so that names stay unique.
     naming: tokio::sync::Mutex<()>,
-    /// Addresses of the node's own network that commands of builds have, by their containers.
+    /// Node-local addresses leased to build containers, by container ID.
     lent: Mutex<BTreeMap<String, Ipv4Addr>>,
-    /// Ids of those that are being made: the managers may know them already.
+    /// IDs of containers being created, which the managers may already know.
     being_made: Mutex<BTreeSet<String>>,
-    /// What the managers are to know has changed.
+    /// Notified when network attachments must be synced to the managers.
     placing: tokio::sync::Notify,
-    /// The last that were removed, by id and name, with their exit codes.
+    /// ID, name and exit code of recently removed containers.
     removed: Mutex<VecDeque<(String, String, i32)>>,
     history: Arc<History>,
 }
 
-/// One of them.
+/// A standalone container.
 pub(crate) struct Single {
     pub(crate) id: String,
     record: Mutex<ContainerRecord>,
-    /// Held while its record is brought to the disk; set once that is gone for good.
+    /// Whether the record has been deleted. The lock is held while the record is saved.
     is_forgotten: Mutex<bool>,
-    /// Held while it is written for good, so that the newest is the last; set when that was not done in full.
+    /// Whether the last durable save was incomplete. The lock serializes durable saves.
     is_behind: Mutex<bool>,
-    /// Tells those who wait of each change of its state.
+    /// Notifies waiters of each state change.
     changed: watch::Sender<u64>,
-    /// Held while it is being started, stopped or removed.
+    /// Held while the container is being started, stopped or removed.
     busy: tokio::sync::Mutex<()>,
-    /// Held while its networks or limits change, and while its policy starts it: that start may hang, and keeps no stop waiting.
+    /// Held while networks or limits change, and during a policy restart. Separate from `busy` so
+    /// that a hung restart does not block a stop.
     settings: tokio::sync::Mutex<()>,
-    /// The newest.
+    /// The most recent run.
     run: Mutex<Arc<Run>>,
     requests: Requests,
 }
@@ -135,7 +136,7 @@ impl Single {
         lock(&self.record).state.clone().unwrap_or_default()
     }
 
-    /// Whether it is being started or stopped.
+    /// Returns whether a start or stop is in progress.
     fn is_on_its_way(&self) -> bool {
         let record = lock(&self.record);
         record.restarting || record.stopping.is_some()
@@ -145,18 +146,19 @@ impl Single {
         lock(&self.record).config.as_ref().map(|config| config.name.clone()).unwrap_or_default()
     }
 
-    /// It runs, or is between two runs.
+    /// Returns whether the container is running, paused or waiting to restart.
     pub(crate) fn is_up(&self) -> bool {
         use ContainerStatus::{Paused, Restarting, Running};
         matches!(self.state().status(), Running | Paused | Restarting)
     }
 
-    /// It is up, or about to be: it is restarted, or an agent has begun to start it and has not come to record that.
+    /// Returns whether the container is up or has a start in progress, including one that a
+    /// previous agent did not finish recording.
     pub(crate) fn may_run(&self) -> bool {
         self.is_up() || lock(&self.record).restarting
     }
 
-    /// No start of any kind, no stop and no removal is under way for as long as these are held.
+    /// Returns guards that exclude all starts, stops and removals.
     pub(crate) async fn between_starts(&self) -> [tokio::sync::MutexGuard<'_, ()>; 2] {
         [self.settings.lock().await, self.busy.lock().await]
     }
@@ -165,7 +167,7 @@ impl Single {
         lock(&self.run).clone()
     }
 
-    /// Waits until its state is as wanted, and returns that: the next may be another.
+    /// Waits until the state satisfies `done`, and returns that state.
     pub(crate) async fn until(
         &self,
         done: impl Fn(&ContainerStateInfo) -> bool,
@@ -177,14 +179,14 @@ impl Single {
             if done(&state) {
                 return state;
             }
-            // The sender is this container's own: it is there as long as `self` is.
+            // The sender lives as long as `self`.
             let _ = changes.changed().await;
         }
     }
 }
 
 impl Singles {
-    /// Reads what an agent before this one has left.
+    /// Loads the container records from disk.
     pub(crate) fn open(node: Node, role: OwnRole) -> std::io::Result<Self> {
         let spare = node.run_dir.join("records/containers");
         let has_booted = !spare.exists();
@@ -197,7 +199,7 @@ impl Singles {
         }
         let loaded = store.load()?;
         let list = loaded.records.into_iter().map(|mut record| {
-            // Its run was over, and this agent takes away what is left of it.
+            // The container had exited, but its cleanup was interrupted. This agent finishes it.
             record.state = record.ended.take().or(record.state);
             (record.id.clone(), Single::new(record))
         });
@@ -229,30 +231,30 @@ impl Singles {
         lock(&self.shared.list).values().cloned().collect()
     }
 
-    /// The ids of all that have anything on the node.
+    /// Returns the IDs of all containers, including those with unreadable records.
     pub(crate) fn ids(&self) -> Vec<String> {
         let all = self.all().into_iter().map(|single| single.id.clone());
         all.chain(self.shared.lost.iter().cloned()).collect()
     }
 
-    /// The ids of those that may have a run.
+    /// Returns the IDs of the containers that may be running.
     pub(crate) fn ids_of_runs(&self) -> Vec<String> {
         let all = self.all().into_iter().filter(|single| single.may_run());
         all.map(|single| single.id.clone()).chain(self.shared.lost.iter().cloned()).collect()
     }
 
-    /// Whether any of them may still run.
+    /// Returns whether no container is up.
     pub(crate) fn is_idle(&self) -> bool {
         self.all().iter().all(|single| !single.is_up())
     }
 
-    /// The one of that name or id.
+    /// Looks up a container by exact name or ID.
     pub(crate) fn called(&self, text: &str) -> Option<Arc<Single>> {
         let text = text.trim_start_matches('/');
         self.all().into_iter().find(|one| one.id == text || one.name() == text)
     }
 
-    /// The one that a name, an id or the unique beginning of an id means.
+    /// Looks up a container by name, ID or unique ID prefix.
     pub(crate) fn find(&self, text: &str) -> Result<Arc<Single>, SingleError> {
         if let Some(found) = self.called(text) {
             return Ok(found);
@@ -263,22 +265,22 @@ impl Singles {
         match (matching.next(), matching.next()) {
             (Some(found), None) => Ok(found.clone()),
             (Some(_), Some(_)) => Err(SingleError::Invalid(format!(
-                "{text:?} is the beginning of several containers' ids; give more of it"
+                "ID prefix {text:?} matches several containers; use a longer prefix"
             ))),
             (None, _) => Err(SingleError::Missing(text.to_owned())),
         }
     }
 
-    /// Changes its record, keeps that on disk, and tells those who wait.
+    /// Modifies a container's record, saves it and notifies waiters.
     fn change(&self, single: &Single, change: impl FnOnce(&mut ContainerRecord)) {
         change(&mut lock(&single.record));
         {
             let is_forgotten = lock(&single.is_forgotten);
-            // The newest, should two change it at once.
+            // Read the record again, in case it was changed concurrently.
             let saved =
                 if *is_forgotten { Ok(()) } else { self.shared.store.save(&single.record()) };
             if let Err(error) = saved {
-                tracing::warn!(container.id = single.id, %error, "can't keep the container's state");
+                tracing::warn!(container.id = single.id, %error, "cannot save the container's state");
             }
         }
         single.changed.send_modify(|count| *count += 1);
@@ -288,7 +290,7 @@ impl Singles {
         self.change_with_state(single, |record| change(record.state.get_or_insert_default()));
     }
 
-    /// The same for what is not in the state alone.
+    /// Modifies a container's record, and emits events and a log line for any state change.
     fn change_with_state(&self, single: &Single, change: impl FnOnce(&mut ContainerRecord)) {
         let state = single.state();
         let before = state.status();

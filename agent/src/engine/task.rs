@@ -1,5 +1,4 @@
-//! The tasks of this node. Each has a worker that takes it through its states and ends with it;
-//! here is who they are and what they are told.
+//! Applies task assignments to this node. Each task has a worker that drives it through its states.
 
 mod assignments;
 mod cleanup;
@@ -30,10 +29,11 @@ pub(crate) use template::fill_in;
 
 use crate::engine::node::Node;
 
-/// The task of this node whose container a name or a whole id means.
+/// Looks up a local task by container name or full ID.
 ///
 /// # Errors
-/// None is called so, or several are.
+///
+/// Returns an error if no task matches or the name is ambiguous.
 pub(crate) fn find(node: &Node, text: &str) -> Result<Task, LookupError> {
     use shoal_proto::v1::assignment_change::Change;
     let assigned = node.statuses.assignments().changes;
@@ -63,15 +63,15 @@ pub(crate) fn find(node: &Node, text: &str) -> Result<Task, LookupError> {
     lookup::named(text, named).cloned()
 }
 
-/// The task that only one id of this node's begins like. A node does not know all names, and a task can end and begin until
-/// its id begins like a short one: so less than six characters mean none.
+/// Looks up a local task by a unique ID prefix of at least six characters. Shorter prefixes are
+/// unsafe: a task could restart until its ID matches a short name that this node does not know.
 pub(crate) fn find_by_id(node: &Node, text: &str) -> Option<Task> {
     const SHORTEST: usize = 6;
     let mut matching = all(node).into_iter().filter(|task| task.id.starts_with(text));
     matching.next().filter(|_| text.len() >= SHORTEST && matching.next().is_none())
 }
 
-/// The tasks that this node was assigned.
+/// Returns all tasks assigned to this node.
 pub(crate) fn all(node: &Node) -> Vec<Task> {
     use shoal_proto::v1::assignment_change::Change;
     let changes = node.statuses.assignments().changes.into_iter();
@@ -82,7 +82,7 @@ pub(crate) fn all(node: &Node) -> Vec<Task> {
     tasks.collect()
 }
 
-/// All workers.
+/// The node's assignments and task workers.
 pub(crate) struct Tasks {
     node: Node,
     assigned: Assigned,
@@ -92,7 +92,7 @@ pub(crate) struct Tasks {
 struct Worker {
     task: Task,
     desired: watch::Sender<TaskState>,
-    /// Says who has one of the ports that the node had picked for it.
+    /// Notifies the worker that a service has published one of its automatically allocated ports.
     overtaken: watch::Sender<Option<String>>,
     handle: JoinHandle<()>,
 }
@@ -108,7 +108,7 @@ impl Tasks {
         Self { node, assigned: Assigned::default(), workers: BTreeMap::new() }
     }
 
-    /// Goes on with what an agent before this one was assigned.
+    /// Resumes the assignments saved by the previous run.
     pub(crate) async fn resume(&mut self) {
         let kept = self.node.statuses.assignments();
         if !kept.changes.is_empty() {
@@ -116,8 +116,8 @@ impl Tasks {
         }
     }
 
-    /// Brings the node to what a manager has assigned: the network first, so that no task starts
-    /// without its rules and no endpoint stops before others have been told.
+    /// Applies assignments from a manager. The network is updated first, so that no task starts
+    /// without its rules and no endpoint stops while it still gets traffic.
     pub(crate) async fn apply(&mut self, assignments: Vec<Assignments>) {
         let epoch = self.assigned.epoch();
         assignments.into_iter().for_each(|one| self.assigned.take(one));
@@ -132,13 +132,13 @@ impl Tasks {
         let trouble = match self.node.fabric.set_cluster(desired).await {
             Ok(report) => {
                 for error in report.ports {
-                    tracing::warn!(%error, "a published port");
+                    tracing::warn!(%error, "cannot open a published port");
                 }
                 report
                     .overlay
                     .map(|error| format!("containers on other nodes can't be reached: {error}"))
             }
-            Err(error) => Some(format!("the node's network is not as it should be: {error}")),
+            Err(error) => Some(format!("cannot configure the node's network: {error}")),
         };
         if let Some(words) = &trouble {
             tracing::error!("{words}");
@@ -158,9 +158,10 @@ impl Tasks {
         for task in gone {
             self.forget(&task.id);
         }
-        // Before the workers: what they pick must not be what a service has just published.
+        // Save before starting workers, so that they do not allocate a port that a service has just
+        // published.
         if let Err(error) = self.node.statuses.save_assignments(self.assigned.to_message()) {
-            tracing::warn!(%error, "can't keep the assignments on disk");
+            tracing::warn!(%error, "cannot save the task assignments");
         }
         for (id, task) in self.assigned.tasks() {
             match self.workers.get(id) {
@@ -179,23 +180,23 @@ impl Tasks {
         self.leave_layers().await;
     }
 
-    /// What has come goes into memory, and never on a disk.
+    /// Moves received secrets and configs to the tmpfs. They are never written to disk.
     fn keep_payloads(&mut self) {
-        // What finds no room is tried again with the next assignment.
+        // Failures are retried with the next assignment.
         self.assigned.hand_over(|payload| {
             let kept = self.node.payloads.keep(payload);
             if let Err(error) = &kept {
                 let name = payload.spec.as_ref().map(|spec| spec.name.as_str());
-                tracing::error!(%error, name, "can't keep a secret or config in memory");
+                tracing::error!(%error, name, "cannot store a secret or config in memory");
             }
             kept.is_ok()
         });
         if let Err(error) = self.node.payloads.retain(&self.assigned.payloads()) {
-            tracing::warn!(%error, "can't forget a secret or config");
+            tracing::warn!(%error, "cannot delete a secret or config");
         }
     }
 
-    /// Takes away what ended tasks have left and nobody comes for any more.
+    /// Removes the storage of finished tasks that no successor will reuse.
     async fn leave_layers(&self) {
         for id in self.node.images.snapshots().await.unwrap_or_default() {
             let is_over = self.workers.get(&id).is_some_and(|worker| worker.handle.is_finished());
@@ -205,7 +206,7 @@ impl Tasks {
         }
     }
 
-    /// The manager has forgotten the task: stop it if it still runs, then forget it here too.
+    /// Stops a task that is no longer assigned, then deletes its local state.
     fn forget(&mut self, id: &str) {
         let Some(worker) = self.workers.remove(id) else { return };
         worker.desired.send_replace(TaskState::Remove);
@@ -213,14 +214,15 @@ impl Tasks {
         let id = id.to_owned();
         node.leaving().insert(id.clone(), worker.task);
         tokio::spawn(async move {
-            // A worker that panicked has ended as well.
+            // Clean up even if the worker panicked.
             let _ = worker.handle.await;
             node.leaving().remove(&id);
             cleanup::forget(&node, &id).await;
         });
     }
 
-    /// Stops all containers with their host. What becomes of their slots the managers decide as after a crash.
+    /// Stops all task containers for a host shutdown. The managers handle their slots as after a
+    /// crash.
     pub(crate) async fn end_all(&self) {
         let mut ends = JoinSet::new();
         for worker in self.running() {
@@ -231,7 +233,7 @@ impl Tasks {
         while ends.join_next().await.is_some() {}
     }
 
-    /// How long that may take.
+    /// Returns the longest time that stopping any running task can take.
     pub(crate) fn longest_stop(&self) -> Duration {
         let specs =
             self.running().filter_map(|worker| worker.task.spec.as_ref()?.container.as_ref());
@@ -242,12 +244,12 @@ impl Tasks {
         self.workers.values().filter(|worker| !worker.handle.is_finished())
     }
 
-    /// Whether any container may still run.
+    /// Returns whether all task workers have finished.
     pub(crate) fn is_idle(&self) -> bool {
         self.running().next().is_none()
     }
 
-    /// Of those that an agent before this one was assigned, the ones that may have a container.
+    /// Returns the IDs of the saved tasks that may still have a container.
     pub(crate) fn begun(&self) -> BTreeSet<String> {
         let mut tasks = self.kept();
         tasks.retain(|id| {
@@ -257,7 +259,7 @@ impl Tasks {
         tasks
     }
 
-    /// Tasks that an agent before this one was assigned.
+    /// Returns the IDs of all tasks in the saved assignments.
     pub(crate) fn kept(&self) -> BTreeSet<String> {
         all(&self.node).into_iter().map(|task| task.id).collect()
     }

@@ -1,5 +1,5 @@
-//! Which format the data folder has. An agent that meets another says so and touches nothing: read as
-//! its own, what is in there would say something else.
+//! Versioning of the data directory. An agent refuses to use a directory with another format
+//! version, which it would misinterpret.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -8,16 +8,17 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 
-/// Raised with each change of what agents keep on disk or in the replicated log.
+/// Current format version. Increment on every change to the on-disk or Raft log format.
 const FORMAT: &str = "6";
 const FILE: &str = "format";
-/// What a folder may have before an agent has used it.
+/// Entries that may exist in an otherwise unused data directory.
 const OTHERS: [&str; 2] = ["agent.lock", "lost+found"];
 
-/// Whether this agent can use the folder.
+/// Checks that the data directory is unused or has the current format.
 ///
 /// # Errors
-/// It holds data of another format, or can't be read.
+///
+/// Returns an error if it has another format or cannot be read.
 pub(crate) fn check(data_dir: &Path) -> anyhow::Result<()> {
     let entries = match fs::read_dir(data_dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -28,19 +29,19 @@ pub(crate) fn check(data_dir: &Path) -> anyhow::Result<()> {
     let found = match fs::read_to_string(data_dir.join(FILE)) {
         Ok(text) => text.trim().to_owned(),
         Err(error) if error.kind() == ErrorKind::NotFound => "1".to_owned(),
-        Err(error) => return Err(error).context("can't read the data's format"),
+        Err(error) => return Err(error).context("cannot read the data format version"),
     };
     if is_used && found != FORMAT {
         bail!(
-            "{} holds data of another version of Shoal (format {found}, this agent's is {FORMAT}); \
-             run the version that wrote them, or move them away to begin anew",
+            "{} holds data from another version of Shoal (format {found}, expected {FORMAT}); \
+             run the version that wrote it, or move the directory away to start from scratch",
             data_dir.display()
         );
     }
     Ok(())
 }
 
-/// Says in the folder which format it has from now on.
+/// Writes the format version file if it is missing.
 pub(crate) fn keep(data_dir: &Path) -> anyhow::Result<()> {
     let path = data_dir.join(FILE);
     if path.exists() {
@@ -55,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_of_another_format_are_refused_and_left_alone() {
+    fn rejects_other_format_version() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
         check(&data).unwrap();
@@ -67,8 +68,8 @@ mod tests {
         check(&data).unwrap();
         fs::write(data.join(FILE), "99\n").unwrap();
         let error = check(&data).unwrap_err().to_string();
-        assert!(error.contains("format 99") && error.contains("move them away"), "{error}");
+        assert!(error.contains("format 99") && error.contains("move the directory away"), "{error}");
         fs::remove_file(data.join(FILE)).unwrap();
-        assert!(check(&data).unwrap_err().to_string().contains("format 1"), "from before the file");
+        assert!(check(&data).unwrap_err().to_string().contains("format 1"), "a missing version file means format 1");
     }
 }

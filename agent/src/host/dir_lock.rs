@@ -1,4 +1,4 @@
-//! One agent a folder.
+//! Directory locks that keep two agents from sharing a directory.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::Write;
@@ -12,27 +12,29 @@ use nix::fcntl::{Flock, FlockArg};
 
 use crate::host::dir_permissions;
 
-/// A child of an agent that was killed has the lock until it has become another program.
+/// How long to wait for the lock. A forked child of a killed agent holds it until it calls exec.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Held as long as the agent runs; the kernel lets go of it however the agent ends.
+/// An exclusive directory lock. The kernel releases it when the agent exits for any reason.
 pub(crate) struct Lock {
     _lock: Flock<File>,
 }
 
-/// Makes the folder with these rights, if it is not there, and takes it. `flag` is what gives an agent another.
+/// Creates the directory with `mode` if it is missing, and locks it. `flag` names the option to
+/// suggest in errors.
 ///
 /// # Errors
-/// Another agent has it, or it is not root's alone.
+///
+/// Returns an error if another agent holds the lock or a non-root user can modify the directory.
 pub(crate) fn take(dir: &Path, mode: u32, flag: &str) -> anyhow::Result<Lock> {
     DirBuilder::new()
         .recursive(true)
         .mode(mode)
         .create(dir)
-        .with_context(|| format!("can't make the folder {}", dir.display()))?;
+        .with_context(|| format!("cannot create directory {}", dir.display()))?;
     dir_permissions::check(dir, flag)?;
     let path = dir.join("agent.lock");
-    // Whoever can open it can hold it, and no agent would start.
+    // Any user who can open the file could lock it and keep the agent from starting.
     let roots_alone = || {
         let mut options = OpenOptions::new();
         let file = options.write(true).create(true).truncate(false).mode(0o600).open(&path)?;

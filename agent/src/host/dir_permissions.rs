@@ -1,5 +1,6 @@
-//! Whether root alone decides what is in the agent's folders. It takes that for its own, containers with all rights among it:
-//! who could write there, or put another folder in the place of one, would be root.
+//! Verifies that only root can modify the agent's directories. The agent trusts their content,
+//! which includes privileged container definitions, so a user who could write to them or replace
+//! them could gain root.
 
 use std::fs;
 use std::io;
@@ -11,31 +12,33 @@ use rustix::io::Errno;
 
 use crate::host::user;
 
-/// How many are followed at the most, as by the kernel (path_resolution(7)).
+/// Maximum number of symlinks to follow, as in the kernel (path_resolution(7)).
 const LINKS: usize = 40;
-/// What the group and all others may.
+/// Write permission bits for the group and others.
 const OTHERS_WRITE: u32 = 0o022;
-/// Names in it are taken away and changed by their owners alone (inode(7)).
+/// The sticky bit: only an entry's owner can rename or delete it (inode(7)).
 const STICKY: u32 = 0o1000;
 
-/// Looks at a folder that is there, and at all on the way to it. `flag` is what gives the agent another.
+/// Checks an existing directory and every component of its path. `flag` names the option to suggest
+/// in errors.
 ///
 /// # Errors
-/// Somebody else than root could change it.
+///
+/// Returns an error if a non-root user could modify or replace the directory.
 pub(crate) fn check(folder: &Path, flag: &str) -> anyhow::Result<()> {
-    let look = || format!("can't look at {}", folder.display());
+    let look = || format!("cannot inspect {}", folder.display());
     let (way, end) = way(folder).with_context(look)?;
     for step in way {
         let found = fs::symlink_metadata(&step).with_context(look)?;
         let is_open = !found.is_symlink() && found.mode() & OTHERS_WRITE != 0;
         let wrong = match found.uid() {
             0 if !is_open || found.mode() & STICKY != 0 && step != end => continue,
-            0 => "can be written to by others than root".to_owned(),
-            owner => format!("belongs to {}", user::name(owner)),
+            0 => "is writable by non-root users".to_owned(),
+            owner => format!("is owned by {}", user::name(owner)),
         };
         bail!(
-            "{} {wrong}, who would be root by what the agent finds in {}; give it folders that root alone can change, with \
-             all above them ({flag})",
+            "insecure directory: {} {wrong}, who could use {} to gain root; use directories that \
+             only root can modify, including their parents ({flag})",
             step.display(),
             folder.display()
         );
@@ -43,7 +46,7 @@ pub(crate) fn check(folder: &Path, flag: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Each folder and link that the kernel goes through on the way to a folder, and where that is.
+/// Returns every directory and symlink traversed while resolving `folder`, and the resolved path.
 fn way(folder: &Path) -> io::Result<(Vec<PathBuf>, PathBuf)> {
     let names = |path: &Path| {
         let names = path.components().rev().map(|name| name.as_os_str().to_owned());
@@ -56,7 +59,7 @@ fn way(folder: &Path) -> io::Result<(Vec<PathBuf>, PathBuf)> {
             at.pop();
             continue;
         }
-        // The root takes the place of all before it.
+        // A root component resets the path.
         let next = at.join(name);
         way.push(next.clone());
         match fs::read_link(&next) {
@@ -67,7 +70,7 @@ fn way(folder: &Path) -> io::Result<(Vec<PathBuf>, PathBuf)> {
                 }
                 left.extend(names(&target));
             }
-            // It is no link.
+            // Not a symlink.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => at = next,
             Err(error) => return Err(error),
         }
@@ -82,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_are_on_the_way_with_the_folders_that_they_lead_through() {
+    fn traces_symlinks_and_their_target_dirs() {
         let dir = tempfile::tempdir().unwrap();
         let top = dir.path().canonicalize().unwrap();
         fs::create_dir_all(top.join("a/data")).unwrap();

@@ -1,4 +1,4 @@
-//! Who this node is: made at its first start, the same ever after.
+//! The node's permanent identity, created at its first start.
 
 use std::fs;
 use std::io::Read;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use shoal_proto::NodeId;
 
-/// The node's and its cluster's ids.
+/// The node ID and cluster ID.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) node: NodeId,
@@ -19,12 +19,12 @@ fn file(data_dir: &Path) -> PathBuf {
 }
 
 impl Identity {
-    /// Whether the folder is some node's.
+    /// Returns whether the data directory holds a node identity.
     pub(crate) fn exists(data_dir: &Path) -> bool {
         file(data_dir).exists()
     }
 
-    /// That of a cluster's first node is made up.
+    /// Loads the identity, or generates one for the first node of a new cluster.
     pub(crate) fn load_or_create(data_dir: &Path) -> anyhow::Result<Self> {
         if Self::exists(data_dir) {
             return Self::load(data_dir);
@@ -44,11 +44,11 @@ impl Identity {
         Self::parse(&text).with_context(|| format!("{} is damaged; restore it", path.display()))
     }
 
-    /// Two lines: the node's id and the cluster's.
+    /// Parses two lines: the node ID and the cluster ID.
     fn parse(text: &str) -> anyhow::Result<Self> {
         let mut lines = text.lines();
         let node = lines.next().unwrap_or_default().parse()?;
-        let cluster = lines.next().context("it names no cluster")?.to_owned();
+        let cluster = lines.next().context("the cluster ID is missing")?.to_owned();
         Ok(Self { node, cluster })
     }
 
@@ -64,6 +64,6 @@ pub(crate) fn random_bits() -> anyhow::Result<u128> {
     let mut bytes = [0; 16];
     fs::File::open("/dev/urandom")
         .and_then(|mut file| file.read_exact(&mut bytes))
-        .context("no random bits from /dev/urandom")?;
+        .context("cannot read /dev/urandom")?;
     Ok(u128::from_le_bytes(bytes))
 }

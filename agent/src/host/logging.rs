@@ -1,5 +1,5 @@
-//! The agent's own log. What it tells of comes from images, containers, logins and other nodes: none of them gets to
-//! write a line of it, or to the terminal of who reads it.
+//! Agent logging. Logged values come from images, containers, local users and other nodes, so
+//! control characters are escaped to prevent log and terminal injection.
 
 use std::fmt::{self, Write};
 use std::io::{self, IsTerminal};
@@ -9,14 +9,14 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::fmt::format::{Writer, debug_fn};
 
-/// Has it go to standard error from now on. `filter` is that of `--log`.
+/// Initializes logging to stderr. `filter` is the value of `--log`.
 pub(crate) fn begin(filter: &str) -> anyhow::Result<()> {
     let filter = EnvFilter::try_new(filter)
-        .map_err(|error| anyhow::anyhow!("--log {filter:?} is no log filter: {error}"))?;
+        .map_err(|error| anyhow::anyhow!("invalid --log filter {filter:?}: {error}"))?;
     tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(io::stderr)
-        // It would say there too that it can't write, and panic.
+        // Reporting a failed write to the same stderr would panic.
         .log_internal_errors(false)
         .with_ansi(io::stderr().is_terminal())
         .fmt_fields(debug_fn(write_field).delimited(" "))
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_writes_lines_or_to_the_terminal() {
+    fn escapes_control_characters() {
         let mut line = Escaped(String::new());
         line.write_str("ü\n\u{1b}]0;\u{7}").unwrap();
         assert_eq!(line.0, r"ü\n\u{1b}]0;\u{7}");

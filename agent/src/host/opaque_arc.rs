@@ -1,14 +1,15 @@
-//! A shared pointer that the compiler does not look behind.
+//! A type-erased shared pointer that reduces compile time.
 //!
-//! To know that a future may go to another thread, it goes through all that can be reached from what the future holds,
-//! and anew for each method of a gRPC service. From a node that is nearly everything: it took a third of the time to
-//! build this crate (docs/decisions/0016-build-in-minutes.md). Here it is proved once, in [`Handle::new`].
+//! To prove that a future is `Send`, the compiler walks every type reachable from it, once per gRPC
+//! method. For futures that hold a node, this took a third of the crate's build time
+//! (docs/decisions/0016-build-in-minutes.md). With this pointer it is proved once, in
+//! [`Handle::new`].
 
 use std::borrow::Borrow;
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// Clones share what is behind it.
+/// A shared pointer that is `Send` and `Sync` without the compiler inspecting `T`.
 pub(crate) struct Handle<T>(Arc<dyn Borrow<T> + Send + Sync>);
 
 impl<T: Send + Sync + 'static> Handle<T> {

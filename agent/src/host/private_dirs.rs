@@ -1,7 +1,6 @@
-//! The folders of the agent's that hold what containers have written, or what is for them alone. A file in
-//! there may be set-user-id root and do as its container's root likes: who could reach it by its path would
-//! be the host's root (CVE-2021-41091). Containers come to theirs by mounts, which ask nothing of the
-//! folders above.
+//! Restricts the directories that hold container data to root. They can contain setuid-root files
+//! created by a container, which would let any local user gain root (CVE-2021-41091). Containers
+//! use mounts, which need no access to the parent directories.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
@@ -19,7 +18,7 @@ const ROOTS_ALONE: u32 = 0o700;
 pub(crate) fn close(config: &Config) -> anyhow::Result<()> {
     let data = DATA.iter().map(|name| config.data_dir.join(name));
     for folder in data.chain(RUN.iter().map(|name| config.run_dir.join(name))) {
-        close_one(&folder).with_context(|| format!("can't make {} root's", folder.display()))?;
+        close_one(&folder).with_context(|| format!("cannot restrict {} to root", folder.display()))?;
     }
     Ok(())
 }

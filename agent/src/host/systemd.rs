@@ -1,4 +1,4 @@
-//! What the agent and systemd tell each other, where that has started it (sd_notify(3)) or runs the host.
+//! systemd integration: readiness notification (sd_notify(3)) and detection of host shutdown.
 
 use std::io;
 use std::os::unix::net::UnixDatagram;
@@ -7,20 +7,21 @@ use std::time::Duration;
 
 use tokio::process::Command;
 
-/// For systemd to answer, on a host where everything ends at once. It gives a service 90 seconds to end.
+/// Timeout for querying systemd, which can be slow during shutdown. It gives a service 90 seconds
+/// to stop.
 const PATIENCE: Duration = Duration::from_secs(40);
 
-/// `ctl` is answered from now on: who has waited for the agent's start goes on.
+/// Notifies systemd that the agent is ready to serve requests.
 pub(crate) fn tell_ready() {
     if let Err(error) = tell("READY=1") {
-        tracing::warn!(%error, "can't tell systemd that the agent has started");
+        tracing::warn!(%error, "cannot notify systemd of readiness");
     }
 }
 
-/// The agent's end may take so long before it is killed.
+/// Asks systemd to wait this long before killing the stopping agent.
 pub(crate) fn ask_for(time: Duration) {
     if let Err(error) = tell(&format!("EXTEND_TIMEOUT_USEC={}", time.as_micros())) {
-        tracing::warn!(%error, "can't tell systemd how long the agent's end takes");
+        tracing::warn!(%error, "cannot extend the systemd stop timeout");
     }
 }
 
@@ -29,12 +30,13 @@ fn tell(message: &str) -> io::Result<()> {
     UnixDatagram::unbound()?.send_to(message.as_bytes(), socket).map(drop)
 }
 
-/// Whether the host goes down. Without systemd nobody can be asked.
+/// Returns whether the host is shutting down. Always `false` without systemd.
 pub(crate) async fn ends_host() -> bool {
     if !Path::new("/run/systemd/system").exists() {
         return false;
     }
-    // What has a job is about to be. "is-system-running" would say "starting" of a host that goes down early.
+    // Look for a pending job. "is-system-running" would report "starting" for a shutdown during
+    // boot.
     let mut ask = Command::new("systemctl");
     ask.args(["show", "--property=Job", "--value", "shutdown.target"]).kill_on_drop(true);
     let answer = tokio::time::timeout(PATIENCE, ask.output()).await;
@@ -44,7 +46,7 @@ pub(crate) async fn ends_host() -> bool {
             job.is_ok_and(|job| job > 0)
         }
         Err(error) => {
-            tracing::warn!(%error, "can't ask systemd whether the host goes down; containers go on");
+            tracing::warn!(%error, "cannot query systemd for a host shutdown; leaving containers running");
             false
         }
     }

@@ -1,20 +1,21 @@
-//! What users of the host are called, which of them are people, and who is at the other end of the agent's socket.
+//! Looks up local users and identifies the user behind a client process.
 
 use std::fs;
 
 use nix::unistd::{Uid, User};
 
-/// Of a process that nobody has logged in for (proc_pid_loginuid(5)).
+/// Login UID of a process without a login session (proc_pid_loginuid(5)).
 const NOBODY: u32 = u32::MAX;
 
-/// The host's name for a user.
+/// Returns the user name for a UID, or the UID itself if it is unknown.
 pub(crate) fn name(uid: u32) -> String {
     let text = super::text("/etc/passwd");
     let line = text.lines().find(|line| line.split(':').nth(2) == Some(&uid.to_string()));
     line.and_then(|line| line.split(':').next()).map_or_else(|| uid.to_string(), str::to_owned)
 }
 
-/// Whether somebody can log in as that user, given by name or number. Root is meant to do all that he can.
+/// Returns whether a user, given by name or UID, has a login shell. Root is excluded because it is
+/// already trusted.
 pub(crate) fn can_log_in(user: &str) -> bool {
     let found = match user.parse() {
         Ok(number) => User::from_uid(Uid::from_raw(number)),
@@ -27,8 +28,8 @@ pub(crate) fn can_log_in(user: &str) -> bool {
     found.ok().flatten().is_some_and(is_login)
 }
 
-/// Whom a process is of; `alice as root` when somebody has become another since the login, by sudo or su.
-/// The kernel keeps whose login it was.
+/// Describes the user of a process. After sudo or su, the kernel's login UID is included, as in
+/// `alice as root`.
 pub(crate) fn of_process(uid: u32, pid: Option<i32>) -> String {
     let login = pid.and_then(|pid| fs::read_to_string(format!("/proc/{pid}/loginuid")).ok());
     let login = login.and_then(|text| text.trim().parse().ok()).filter(|login| *login != NOBODY);

@@ -1,5 +1,5 @@
-//! A connection over TLS. One whose other end has shown no certificate lasts for a while only, and there
-//! are a few of them at a time: anybody can open one. A worker has a few too: each may hold what was sent and not read.
+//! Limits on TLS connections to the node port. Unauthenticated connections are limited in number,
+//! lifetime and size. Connections per worker are limited too, because each can buffer unread data.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -27,50 +27,54 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
-/// Connections of hosts that have shown no certificate: they are here to get one, which takes seconds.
+/// Maximum number of concurrent unauthenticated connections.
 const STRANGERS: usize = 128;
-/// Whoever has shown no certificate is here to get one, which takes seconds.
+/// Maximum lifetime of an unauthenticated connection. Joining takes only seconds.
 const STRANGERS_STAY: Duration = Duration::from_secs(30);
-/// What he sends for that is some thousand bytes; a server keeps all that it is sent until a request is whole.
+/// Maximum bytes read from an unauthenticated connection. A join needs a few kilobytes, and
+/// incomplete requests are buffered.
 const STRANGERS_BYTES: usize = 32 << 10;
-/// He needs one.
+/// Maximum number of calls per unauthenticated connection. A join needs one.
 const STRANGERS_CALLS: usize = 2;
 /// What a connection costs his host ([`shoal_core::dispatch::rate_limit`]), and one that he has made more calls by.
 const A_STRANGER: Duration = Duration::from_millis(10);
 const TOO_MANY_CALLS: Duration = Duration::from_secs(1);
-/// Those that come with that, and what each beyond them costs.
+/// Bytes included in the connection's cost, and the cost of each further byte.
 const USUAL_BYTES: usize = 2 << 10;
 const A_FURTHER_BYTE: Duration = Duration::from_micros(20);
 
-/// Of one worker, which needs a handful: for its session, for layers, for the registry.
+/// Maximum number of connections per worker. It needs a few for its session, layers and the
+/// registry.
 const WORKERS_EACH: usize = 32;
-/// Who takes nothing for so long has gone. Pings do not find that out, as they can't be written either; and a slow reader
-/// takes all, since it says how much it wants (RFC 9113, section 5.2).
+/// Time after which a connection that accepts no writes is closed. Pings cannot detect this because
+/// they are blocked too. Slow readers are unaffected because they use flow control (RFC 9113,
+/// section 5.2).
 const STALL: Duration = Duration::from_secs(30);
 
 pub(super) struct Connection {
     stream: TlsStream<TcpStream>,
     stranger: Option<Stranger>,
-    /// Of a node's: ends when the root of its certificate is replaced.
+    /// For authenticated peers, a future that completes when their root CA is no longer trusted.
     trusted: Option<BoxFuture<'static, ()>>,
-    /// While nothing can be written.
+    /// Timer that runs while writes are blocked.
     stalled: Option<Pin<Box<Sleep>>>,
-    /// Counts for its worker as long as it is there.
+    /// Counts this connection toward its worker's limit until dropped.
     _worker: Option<Arc<NodeId>>,
 }
 
 struct Stranger {
-    /// Free again when this is dropped.
+    /// Releases the connection slot on drop.
     _place: DropGuard,
-    /// His time is over, or his place is another's.
+    /// Completes when the connection times out or is evicted.
     until: Pin<Box<Timeout<WaitForCancellationFutureOwned>>>,
-    /// Bytes that he may still send.
+    /// Remaining read budget in bytes.
     room: usize,
-    /// Who is told what he has sent, and from where.
+    /// The tracker and source address to charge on drop.
     of: (Strangers, IpAddr),
 }
 
-/// Frames that are no calls are work as well (RFC 9113, section 10.5).
+/// Charges for the bytes read, because frames other than requests also cost work (RFC 9113, section
+/// 10.5).
 impl Drop for Stranger {
     fn drop(&mut self) {
         let (Strangers(present), from) = &self.of;
@@ -82,16 +86,16 @@ impl Drop for Stranger {
     }
 }
 
-/// Those that there are. Clones share them.
+/// Tracker of unauthenticated connections. Clones share state.
 #[derive(Clone)]
 pub(super) struct Strangers(Arc<Mutex<Present>>);
 
 struct Present {
     places: Places<CancellationToken>,
-    /// Each one's place, and the calls that he has made.
+    /// Slot and call count of each connection.
     calls: BTreeMap<SocketAddr, (CancellationToken, usize)>,
     allowances: Limiter<IpAddr>,
-    /// What the times in those count from.
+    /// Time origin for the rate limiter.
     origin: Instant,
 }
 
@@ -104,7 +108,7 @@ impl Default for Strangers {
 }
 
 impl Strangers {
-    /// None while his host has had more than its share.
+    /// Admits a connection. Returns `None` if its host has exceeded the rate limit.
     fn admit(&self, from: SocketAddr) -> Option<Stranger> {
         let place = CancellationToken::new();
         let mut present = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -119,7 +123,8 @@ impl Strangers {
         Some(Stranger { _place: place.drop_guard(), until, room: STRANGERS_BYTES, of })
     }
 
-    /// Counts a call. With one too many his connection ends: a refusal costs more than to ask again.
+    /// Counts a call and returns whether it is allowed. An excess call closes the connection,
+    /// because rejecting a call costs more than sending one.
     pub(super) fn may_call(&self, from: SocketAddr) -> bool {
         let mut present = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some((place, calls)) = present.calls.get_mut(&from) else { return false };
@@ -135,12 +140,12 @@ impl Strangers {
     }
 }
 
-/// Those that have connections. Clones share them.
+/// Connection counts per worker. Clones share state.
 #[derive(Clone, Default)]
 pub(super) struct Workers(Arc<Mutex<BTreeMap<NodeId, Weak<NodeId>>>>);
 
 impl Workers {
-    /// None where it has as many as it may.
+    /// Admits a connection. Returns `None` if the worker is at its limit.
     fn admit(&self, node: NodeId) -> Option<Arc<NodeId>> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = all.get(&node).and_then(Weak::upgrade) {
@@ -154,7 +159,8 @@ impl Workers {
 }
 
 impl Connection {
-    /// None for one too many of a worker's, or of a host's without a certificate.
+    /// Wraps an accepted TLS stream. Returns `None` if the worker or unauthenticated host is over
+    /// its limit.
     pub(super) fn of(
         stream: TlsStream<TcpStream>,
         from: SocketAddr,
@@ -173,7 +179,8 @@ impl Connection {
         Some(Self { stream, stranger, trusted, stalled: None, _worker: worker })
     }
 
-    /// Fails when it is to end. The server waits for a read or a write, and for that alone: it hears of the end by either.
+    /// Fails if the connection must be closed. Called on both reads and writes, because the server
+    /// may be polling only one of them.
     fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         if let Some(stranger) = &mut self.stranger
             && stranger.until.as_mut().poll(context).is_ready()
@@ -183,14 +190,14 @@ impl Connection {
         if let Some(trusted) = &mut self.trusted
             && trusted.poll_unpin(context).is_ready()
         {
-            // For whoever asks again.
+            // Keep later polls failing without polling a completed future.
             self.trusted = Some(std::future::ready(()).boxed());
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
         Ok(())
     }
 
-    /// A step of writing, which fails when none has got on for long.
+    /// Polls a write operation, failing if writes have been blocked for too long.
     fn write<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -207,13 +214,14 @@ impl Connection {
     }
 }
 
-/// A root is replaced when its key may be in other hands: who has come in by it does not stay.
+/// Completes when the peer's root CA is no longer trusted. A root is rotated when its key may be
+/// compromised, so existing connections must close.
 async fn while_trusted(
     shown: Vec<CertificateDer<'static>>,
     mut own: watch::Receiver<NodeCertificate>,
 ) {
     let mut before = own.borrow_and_update().clone();
-    // It may have been replaced during the handshake.
+    // The root CA may have been rotated during the handshake.
     let mut is_trusted = before.lets_in(&shown);
     while is_trusted {
         if own.changed().await.is_err() {
@@ -286,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_come_in_by_a_root_stays_no_longer_than_that() {
+    fn closes_connection_when_root_ca_is_rotated() {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let (now, day) = (SystemTime::now(), Duration::from_hours(24));
         let [old, new] = [(); 2].map(|()| {
@@ -313,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_has_so_many_connections_at_a_time() {
+    fn limits_connections_per_worker() {
         let workers = Workers::default();
         let [greedy, honest] = [1, 2].map(NodeId::from_bits);
         let mut held: Vec<_> =
@@ -325,7 +333,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_calls_again_and_again_is_cut_off_and_has_to_wait() {
+    async fn excess_calls_disconnect_and_throttle_host() {
         let strangers = Strangers::default();
         let [greedy, honest] = [1, 2].map(|host| SocketAddr::from(([192, 0, 2, host], 1)));
         let mut connections = 0;
@@ -340,25 +348,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_sends_all_that_he_may_again_and_again_has_to_wait() {
+    async fn large_requests_throttle_host() {
         let (strangers, greedy) = (Strangers::default(), SocketAddr::from(([192, 0, 2, 1], 1)));
         let send = || strangers.admit(greedy).map(|mut stranger| stranger.room = 0);
         assert!(std::iter::from_fn(send).take(100).count() < 20);
     }
 
     #[tokio::test]
-    async fn who_holds_all_places_loses_one_to_who_comes_from_elsewhere() {
+    async fn evicts_from_host_with_most_connections() {
         let strangers = Strangers::default();
         let [greedy, honest] = [1, 2].map(|host| SocketAddr::from(([192, 0, 2, host], 1)));
         let mut held: Vec<Stranger> =
             (0..STRANGERS).map(|_| strangers.admit(greedy).unwrap()).collect();
         let mut newcomer = strangers.admit(honest).unwrap();
-        assert!(held[0].until.as_mut().await.is_ok(), "given up, and not for its time");
+        assert!(held[0].until.as_mut().await.is_ok(), "the connection should be evicted, not timed out");
         let soon = Duration::from_millis(10);
         for stays in [&mut held[1], &mut newcomer] {
             assert!(tokio::time::timeout(soon, stays.until.as_mut()).await.is_err());
         }
-        // Who has gone needs no place.
+        // Closed connections free their slots.
         held.truncate(2);
         let _more: Vec<Stranger> =
             (3..STRANGERS).map(|_| strangers.admit(greedy).unwrap()).collect();

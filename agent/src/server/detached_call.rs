@@ -1,6 +1,5 @@
-//! Calls and those who make them. Each call runs in a task of its own, and its client only waits for that: when
-//! the client goes (^C, a connection that breaks), what was begun for it comes to its end all the same. What is
-//! better not done than done for nobody asks for its [`Caller`].
+//! Detaches RPC handlers from their clients. Each call runs in its own task and completes even if
+//! the client disconnects. Handlers that should be canceled instead watch their [`Caller`].
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -21,7 +20,7 @@ use crate::engine::Caller;
 #[derive(Clone)]
 pub(crate) struct ToItsEnd<S> {
     service: S,
-    /// Those under way.
+    /// In-flight calls.
     calls: TaskTracker,
 }
 
@@ -63,7 +62,7 @@ where
             let answer = work.await;
             waiting.disarm();
             answer.unwrap_or_else(|error| {
-                Ok(Status::internal(format!("the work ended early: {error}")).into_http())
+                Ok(Status::internal(format!("the request handler failed unexpectedly: {error}")).into_http())
             })
         })
     }
@@ -76,7 +75,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_call_comes_to_its_end_when_its_client_goes() {
+    async fn call_completes_after_client_disconnects() {
         let (steps, mut seen) = mpsc::unbounded_channel();
         let service = tower::service_fn(move |request: Request<Body>| {
             let steps = steps.clone();

@@ -51,7 +51,7 @@ fn acceptor(certificate: &NodeCertificate) -> Option<TlsAcceptor> {
     match certificate.server_config() {
         Ok(config) => Some(TlsAcceptor::from(Arc::new(config))),
         Err(error) => {
-            tracing::error!(%error, "no node can connect");
+            tracing::error!(%error, "cannot configure TLS; other nodes cannot connect");
             None
         }
     }

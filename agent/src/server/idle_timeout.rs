@@ -1,4 +1,4 @@
-//! A connection whose last byte is remembered, so that one whose other end has gone without a word can be given up.
+//! Tracks a connection's last activity, so that idle or dead connections can be closed.
 
 use std::io;
 use std::pin::Pin;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// When a byte went over a connection last, either way.
+/// Time of a connection's last read or write.
 #[derive(Clone)]
 pub(crate) struct Pulse(Arc<Mutex<Instant>>);
 
@@ -17,7 +17,7 @@ impl Pulse {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
-    /// Returns when there was none for so long.
+    /// Waits until the connection has been idle for `silence`.
     pub(crate) async fn ends(&self, silence: Duration) {
         loop {
             let idle = self.0.lock().unwrap_or_else(PoisonError::into_inner).elapsed();
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_connection_lives_as_long_as_bytes_go_over_it() {
+    async fn times_out_only_when_idle() {
         let (near, mut far) = duplex(8);
         let (mut live, pulse) = Live::new(near);
         let silence = Duration::from_millis(200);
@@ -97,7 +97,7 @@ mod tests {
         };
         tokio::select! {
             () = talk => {}
-            () = pulse.ends(silence) => panic!("it was given up"),
+            () = pulse.ends(silence) => panic!("an active connection timed out"),
         }
         tokio::time::timeout(silence * 10, pulse.ends(silence)).await.unwrap();
     }

@@ -1,4 +1,4 @@
-//! Ways to the registry: a port for people's programs, over TLS, and a socket for this node's own agent.
+//! Registry listeners: a TLS port for external clients and a Unix socket for the local agent.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -27,37 +27,39 @@ use super::idle_timeout::Live;
 use crate::cluster::role::Role;
 use crate::distribution::registry::{Caller, Registry};
 
-/// Connections at once.
+/// Maximum number of concurrent connections.
 const MOST: usize = 1024;
-/// The same of one [`host`]: containers all come from their node's.
+/// Maximum number of connections per [`host`]. All containers on a node share its address.
 const MOST_EACH: usize = 128;
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// The head of a request has come by then.
+/// Timeout for reading request headers.
 const HEAD: Duration = Duration::from_secs(30);
-/// A connection without a byte for so long is given up.
+/// Time without traffic after which a connection is closed.
 const SILENCE: Duration = Duration::from_secs(150);
-/// After a connection that could not be accepted, or without a certificate.
+/// Delay after a failed accept.
 const AGAIN: Duration = Duration::from_secs(1);
-/// A certificate is read, or made, anew when it is so old: files may be other ones, and the cluster's root too.
+/// Interval for reloading or reissuing the certificate, because the files or the root CA may have
+/// changed.
 const RENEWAL: Duration = Duration::from_secs(3600);
-/// One of the cluster's own is good for so long.
+/// Validity period of a certificate issued by the cluster CA.
 const VALIDITY: Duration = Duration::from_secs(30 * 86_400);
 
-/// The port that an operator has asked for.
+/// Configuration of the registry's external listener.
 #[derive(Debug, Clone)]
 pub(crate) struct Port {
     pub(crate) listen: SocketAddr,
-    /// Files of the certificate and its key. None: one by the cluster's own authority.
+    /// Certificate and key files, or `None` to use the cluster CA.
     pub(crate) certificate: Option<(PathBuf, PathBuf)>,
-    /// What the node is called, for a certificate of the cluster's.
+    /// Subject alternative names for a certificate from the cluster CA.
     pub(crate) names: Vec<String>,
 }
 
 impl Port {
-    /// Opens it.
+    /// Binds the listener.
     ///
     /// # Errors
-    /// It is somebody else's, or the certificate can't be used.
+    ///
+    /// Returns an error if the address is unavailable or the certificate is invalid.
     pub(crate) async fn open(&self) -> anyhow::Result<TcpListener> {
         if let Some((certificate, key)) = &self.certificate {
             read(certificate, key)?;
@@ -79,8 +81,8 @@ impl Port {
                 config(certificate.as_bytes(), key.as_bytes())?
             }
             (None, _) => bail!(
-                "the cluster's authority is with the managers; give this node a certificate with \
-                 --registry-cert and --registry-key"
+                "only managers can issue certificates from the cluster CA; set --registry-cert \
+                 and --registry-key on this node"
             ),
         };
         Ok(TlsAcceptor::from(Arc::new(config)))
@@ -102,7 +104,7 @@ fn config(certificate: &[u8], key: &[u8]) -> anyhow::Result<ServerConfig> {
     Ok(config)
 }
 
-/// Serves people's programs until told to stop.
+/// Serves external clients until `stop` is canceled.
 pub(crate) async fn serve_port(
     registry: Registry,
     port: Port,
@@ -141,7 +143,7 @@ impl TlsSource for RegistryTls {
                 Err(error) => {
                     let error = format!("{error:#}");
                     if self.last_error != error {
-                        tracing::error!(error, "the registry has no certificate to show");
+                        tracing::error!(error, "cannot load a TLS certificate for the registry");
                         self.last_error = error;
                     }
                 }
@@ -151,7 +153,7 @@ impl TlsSource for RegistryTls {
     }
 }
 
-/// Serves this node's own agent until told to stop.
+/// Serves the local agent until `stop` is canceled.
 pub(crate) async fn serve_socket(
     registry: Registry,
     listener: UnixListener,
@@ -184,7 +186,7 @@ async fn talk(
         .header_read_timeout(HEAD)
         .serve_connection(TokioIo::new(stream), service);
     tokio::select! {
-        // How a client ends its connection is its own affair.
+        // Client connection errors are not worth reporting.
         _ = connection => {}
         () = pulse.ends(SILENCE) => {}
     }

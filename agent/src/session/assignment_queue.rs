@@ -1,5 +1,6 @@
-//! Assignments between their coming and their being followed. That takes the disk and the firewall, which a container can
-//! keep busy: sessions go on and begin meanwhile, or the node would count as down, and all of its tasks be made anew.
+//! Queue of assignments waiting to be applied. Applying them needs the disk and the firewall, which
+//! a container can keep busy. The session must not wait for that, or the node would be marked down
+//! and its tasks rescheduled.
 
 use std::sync::Arc;
 
@@ -9,13 +10,13 @@ use tokio::task::JoinSet;
 
 use crate::engine::task::Tasks;
 
-/// The sequence of the last of a session's assignments that were followed.
+/// Channel for the sequence number of a session's last applied assignments.
 pub(super) type Followed = watch::Sender<u64>;
 
-/// None: the same as before.
+/// A queue entry. `None` reapplies the current assignments.
 type Order = Option<(Assignments, Followed)>;
 
-/// Has them followed in their order, as long as this is there.
+/// Applies assignments in order on a background task until dropped.
 pub(super) struct Orders {
     waiting: mpsc::UnboundedSender<Order>,
     _work: JoinSet<()>,
@@ -30,11 +31,11 @@ impl Orders {
     }
 
     pub(super) fn give(&self, assignments: Assignments, followed: &Followed) {
-        // The work lasts as long as this.
+        // The receiver lives as long as `self`.
         let _ = self.waiting.send(Some((assignments, followed.clone())));
     }
 
-    /// Has the last ones followed again: other nodes are elsewhere now.
+    /// Reapplies the current assignments, after a peer's address has changed.
     pub(super) fn repeat(&self) {
         let _ = self.waiting.send(None);
     }
@@ -42,7 +43,7 @@ impl Orders {
 
 async fn follow(tasks: Arc<Mutex<Tasks>>, mut queue: mpsc::UnboundedReceiver<Order>) {
     let mut come = Vec::new();
-    // All that has come meanwhile at once: a slow node does not fall behind.
+    // Apply all queued updates together, so that a slow node does not fall behind.
     while queue.recv_many(&mut come, usize::MAX).await > 0 {
         let (all, sessions): (Vec<Assignments>, Vec<Followed>) = come.drain(..).flatten().unzip();
         let sequences: Vec<u64> = all.iter().map(|one| one.sequence).collect();

@@ -15,26 +15,27 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::engine::node::Node;
 
-/// Entries in one message.
+/// Maximum number of entries per message.
 const BATCH: usize = 200;
-/// Bytes of lines that a message of several has at the most, and after which all logs together give none until it is sent.
-/// One line may have three times as many, where it is no UTF-8, and a manager takes four times.
+/// Maximum bytes of log lines in a multi-entry message, and the read budget per round for all logs
+/// together. A single line with invalid UTF-8 can be three times as large, and managers accept four
+/// times.
 const BATCH_BYTES: usize = 1 << 20;
-/// Messages that wait for the connection.
+/// Number of queued outbound messages.
 const BACKLOG: usize = 4;
-/// How often a log that is followed is looked at.
+/// Polling interval when following a log.
 const POLL: Duration = Duration::from_millis(100);
-/// Connections for logs at the most, beyond which readers share them. What a slow reader has not taken fills the window of
-/// its connection (RFC 9113, section 5.2), and all else there waits behind it.
+/// Maximum number of log connections, beyond which subscriptions share them. A slow reader fills
+/// its connection's flow control window (RFC 9113, section 5.2) and blocks the other streams on it.
 const CONNECTIONS: usize = 8;
 
-/// The subscriptions of a session; they end with it.
+/// A session's log subscriptions. Dropping this cancels them.
 pub(super) struct Publishers {
     node: Node,
     manager: Endpoint,
-    /// Made when they are needed.
+    /// Connections to the manager, created on demand.
     connections: Vec<Channel>,
-    /// With the number of the connection.
+    /// Connection index and task of each subscription, by ID.
     running: BTreeMap<String, (usize, AbortOnDropHandle<()>)>,
 }
 
@@ -55,7 +56,7 @@ impl Publishers {
         self.running.insert(id, (number, AbortOnDropHandle::new(tokio::spawn(publisher))));
     }
 
-    /// The number of a connection that is there.
+    /// Returns the index of the least used connection, creating it if needed.
     fn least_used(&mut self) -> usize {
         let readers =
             |number: &usize| self.running.values().filter(|(own, _)| own == number).count();
@@ -72,8 +73,8 @@ async fn publish(node: Node, channel: Channel, subscription: LogSubscription) {
     let _read = AbortOnDropHandle::new(tokio::spawn(read(node, subscription, sender)));
     let mut client = DispatcherClient::new(channel);
     if let Err(error) = client.publish_logs(ReceiverStream::new(stream)).await {
-        // The reader has gone, mostly.
-        tracing::debug!(%error, "log subscription");
+        // Usually the client has disconnected.
+        tracing::debug!(%error, "log subscription failed");
     }
 }
 
@@ -82,7 +83,7 @@ struct Source {
     task: String,
     service: String,
     slot: u64,
-    /// None for one that can't be read.
+    /// `None` if the log is unreadable.
     reader: Option<LogReader>,
 }
 
@@ -110,7 +111,7 @@ async fn read(node: Node, subscription: LogSubscription, sender: mpsc::Sender<Pu
         sources.retain_mut(|source| {
             let is_deleted = source.reader.as_ref().is_some_and(LogReader::is_cut_short);
             let taken = source.take(&own, share);
-            // As long as it is open, a log that has been deleted keeps its room.
+            // Close a deleted log once it is drained, to free its disk space.
             let is_over = is_deleted && taken.is_empty();
             more |= taken.len() >= BATCH || bytes(&taken) >= share;
             entries.extend(taken);
@@ -127,19 +128,19 @@ async fn read(node: Node, subscription: LogSubscription, sender: mpsc::Sender<Pu
             continue;
         }
         if !options.follow {
-            // Also says that there was nothing, when there was nothing.
+            // Send at least one message, even if the logs are empty.
             send(Vec::new()).await;
             return;
         }
         if sources.is_empty() {
-            // The manager would take an end for a lost node.
+            // Keep the stream open, or the manager would assume that the node was lost.
             return sender.closed().await;
         }
         tokio::time::sleep(POLL).await;
     }
 }
 
-/// How many go into the next message.
+/// Returns how many entries fit in the next message.
 fn fitting(entries: &[LogEntry]) -> usize {
     let most = entries.len().min(BATCH);
     (1..most).find(|count| bytes(&entries[..=*count]) > BATCH_BYTES).unwrap_or(most)
@@ -172,7 +173,7 @@ fn open(
 }
 
 impl Source {
-    /// What is there now: at most a batch, and no further line after so many bytes.
+    /// Reads the available entries, stopping after one batch or `share` bytes.
     fn take(&mut self, node: &str, share: usize) -> Vec<LogEntry> {
         let (mut entries, mut taken) = (Vec::new(), 0);
         while entries.len() < BATCH
@@ -205,7 +206,8 @@ impl Source {
         entries
     }
 
-    /// In place of lines that can't be read: who reads must not take what he has for all.
+    /// Returns an error entry for an unreadable log, so that the client knows that the output is
+    /// incomplete.
     fn trouble(&self, node: &str, error: &io::Error) -> LogEntry {
         tracing::warn!(task.id = self.task, %error, "can't read the log");
         LogEntry {
@@ -225,15 +227,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_line_has_a_message_of_its_own() {
+    fn sends_oversized_line_alone() {
         let line = |length| LogEntry { line: vec![0; length], ..LogEntry::default() };
         let entries = [1, BATCH_BYTES - 2, 3 * BATCH_BYTES, 1].map(line);
         assert_eq!([fitting(&entries), fitting(&entries[2..])], [2, 1]);
     }
 
     #[test]
-    fn a_log_that_can_not_be_read_is_told_of_once() {
-        // A folder can be opened, and not read from.
+    fn reports_unreadable_log_once() {
+        // A directory can be opened but not read.
         let dir = tempfile::tempdir().unwrap();
         let reader = LogReader::open(dir.path(), LogQuery::default()).unwrap();
         let (task, service) = ("id".to_owned(), "web".to_owned());

@@ -18,10 +18,10 @@ use crate::{DeployError, ProjectSource};
 pub use job::{BuildContext, Job, jobs};
 pub use schedule::{BuildError, ProgressSender, run};
 
-/// Which images a deploy builds.
+/// The policy for building images during a deploy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum When {
-    /// Those in which something has changed, as far as their `pull_policy` lets it.
+    /// Rebuild changed images, subject to their `pull_policy`.
     Changed,
     /// Every image, regardless of `pull_policy`.
     Always,
@@ -100,7 +100,7 @@ fn task_of(spec: &mut Option<ServiceSpec>) -> Option<&mut TaskSpec> {
     spec.as_mut()?.task.as_mut()
 }
 
-/// What a service of the file runs.
+/// Returns the image of a service in the stack.
 fn image_of(stack: &Stack, service: &str) -> Option<String> {
     let service = stack.spec.services.iter().find(|one| one.name == service)?;
     Some(service.spec.as_ref()?.task.as_ref()?.container.as_ref()?.image.clone())
@@ -119,18 +119,18 @@ pub fn max_parallel(stack: &Stack) -> Result<NonZeroUsize, DeployError> {
             value.parse::<i64>().map_err(|_| DeployError::InvalidParallelLimit(value.to_owned()))?
         }
     };
-    // Compose has -1 for all.
+    // Docker Compose uses -1 for unlimited.
     Ok(usize::try_from(most).ok().and_then(NonZeroUsize::new).unwrap_or(NonZeroUsize::MAX))
 }
 
-/// Whether the image is on this node or at its registry.
+/// Returns whether the image exists on this node or in its registry.
 async fn is_there(client: &mut Client, source: &impl ProjectSource, build: &ServiceBuild) -> bool {
     let Some(name) = build.spec.tags.first() else { return false };
     let request = ResolveImageRequest { reference: name.clone(), login: source.credentials(name) };
     client.images.resolve_image(request).await.is_ok()
 }
 
-/// A list is of all that somebody may have. An image that no node runs is not worth the time.
+/// Drops the platforms that no node runs from a multi-platform build, unless none would remain.
 fn only_for(platforms: &mut Vec<Platform>, used: &[Platform]) {
     let is_used = |wanted: &Platform| used.iter().any(|own| own.runs(wanted));
     if platforms.len() > 1 && platforms.iter().any(is_used) {
@@ -138,7 +138,8 @@ fn only_for(platforms: &mut Vec<Platform>, used: &[Platform]) {
     }
 }
 
-/// All that run an image that was built have it by its digest, also those that only name it.
+/// Pins every service that uses a built image to its digest, including services without a `build`
+/// section.
 pub fn pin(stack: &mut Stack, tags: &[String], made: &[BuildDone]) {
     for service in &mut stack.spec.services {
         let Some(task) = task_of(&mut service.spec) else { continue };
@@ -147,7 +148,7 @@ pub fn pin(stack: &mut Stack, tags: &[String], made: &[BuildDone]) {
         let built = tags.iter().zip(made).find(|(tag, _)| **tag == name);
         if let Some((_, done)) = built.filter(|(_, done)| !done.digest.is_empty()) {
             container.image = format!("{name}@{}", done.digest);
-            // Nodes that lack it have it from the others: no registry need know of it.
+            // Nodes fetch the image from their peers, so it need not be in a registry.
             task.set_pull(PullPolicy::Missing);
             task.pull_after = None;
         }

@@ -7,13 +7,13 @@ use tonic::Status;
 #[derive(Debug, thiserror::Error)]
 pub enum DeployError {
     /// The compose files are invalid, or refer to files that cannot be used.
-    #[error("the compose file can't be used\n{errors}")]
+    #[error("cannot use the compose file\n{errors}")]
     InvalidProject {
         /// The problems, with their source locations.
         errors: Errors,
     },
     /// A Dockerfile, build context or build secret cannot be opened.
-    #[error("the images can't be built\n{}", .errors)]
+    #[error("cannot build the images\n{}", .errors)]
     InvalidBuild {
         /// The problems, with their source locations.
         errors: Errors,
@@ -28,7 +28,7 @@ pub enum DeployError {
     #[error("COMPOSE_PARALLEL_LIMIT is {0:?}; expected a number")]
     InvalidParallelLimit(String),
     /// The project files to copy to the nodes do not fit in one request.
-    #[error("what the services mount of the project has {size} MiB together; {most} are the most")]
+    #[error("the mounted project files total {size} MiB; the maximum is {most} MiB")]
     MountsTooLarge {
         /// The total size in MiB.
         size: usize,
@@ -49,7 +49,7 @@ pub enum DeployError {
         node: String,
     },
     /// The managers rejected a specific part of the compose file.
-    #[error("the cluster can't take the compose file\n{shown}")]
+    #[error("the cluster rejected the compose file\n{shown}")]
     Rejected {
         /// The managers' reason, with its source location.
         shown: Box<Diagnostic>,

@@ -59,29 +59,32 @@ impl fmt::Display for Event {
         match self {
             Self::WritableCopy { path } => write!(
                 f,
-                "each task has a copy of {}: what it writes there ends with it; use :ro, a folder or a volume",
+                "each task gets its own copy of {}, and changes are lost when the task stops; \
+                 use :ro, a directory or a volume",
                 path.as_str()
             ),
             Self::PinnedToNode { service: name, node, paths } => {
                 let reasons: Vec<_> =
                     paths.iter().map(|(path, why)| format!("{path} {why}")).collect();
-                write!(f, "{name} stays on node {node}: {}", reasons.join("; "))
+                write!(f, "{name} is pinned to node {node}: {}", reasons.join("; "))
             }
             Self::DataLeftBehind { service, path: source, node: name } => {
-                write!(f, "warning: what {service} has written to {source} is on node {name}")
+                write!(f, "warning: the data that {service} wrote to {source} remains on node {name}")
             }
             Self::DigestKept { service, image: name } => write!(
                 f,
-                "warning: no registry says what {name} is; {service} keeps the one that it has"
+                "warning: cannot resolve {name} in a registry; {service} keeps its current image"
             ),
             Self::ImageUnresolved { image: name, reason } => write!(
                 f,
-                "warning: {}; each node looks for {name} itself, and they may find different versions",
+                "warning: {}; each node will resolve {name} itself, so nodes may run different \
+                 versions",
                 reason.as_str()
             ),
             Self::MissingCredentials { registry } => write!(
                 f,
-                "warning: there is no login at {registry} to send along; log in with \"ctl login {registry}\""
+                "warning: no credentials to send for {registry}; log in with \"ctl login \
+                 {registry}\""
             ),
         }
     }

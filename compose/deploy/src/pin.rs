@@ -1,5 +1,5 @@
-//! Services' images by the digests that their registries know them by, or that they have on this node, so that all
-//! tasks of a spec run the same bytes, whatever becomes of the tag.
+//! Pins service images to a registry or local digest, so that all tasks run the same image even if
+//! the tag moves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,22 +21,22 @@ pub enum Resolve {
     Never,
 }
 
-/// A service that is to be made or changed.
+/// A service whose image is to be pinned.
 pub struct Pinned<'a> {
     /// The spec whose image is pinned.
     pub spec: &'a mut ServiceSpec,
-    /// The image that it has so far. What its name was found to mean stays when nobody can say more.
+    /// The currently deployed image. Its digest is kept if the tag cannot be resolved.
     pub current: Option<String>,
 }
 
 impl Pinned<'_> {
     fn image(&self) -> Option<String> {
         let container = self.spec.task.as_ref()?.container.as_ref()?;
-        // Who names a digest has said it all.
+        // An explicit digest needs no resolution.
         Some(image_name::tagged(&container.image)).filter(|name| !name.contains('@'))
     }
 
-    /// What it has so far, where that goes by the same name.
+    /// Returns the deployed image if it has the same name and tag as the requested one.
     fn kept(&self) -> Option<&String> {
         let name = self.image()?;
         self.current.as_ref().filter(|current| image_name::without_digest(current) == name)
@@ -55,7 +55,7 @@ impl Pinned<'_> {
     fn settle(self, found: &BTreeMap<String, ResolveImageResponse>, events: EventSink<'_>) {
         let Some(name) = self.image() else { return };
         let image = match found.get(&name) {
-            // Another node may have been told of a newer one since.
+            // The cached digest may be older than the one that another node deployed.
             Some(found) if found.remembered && self.kept().is_some() => {
                 if self.kept().is_some_and(|kept| !kept.ends_with(&found.digest)) {
                     events(Event::DigestKept { service: self.spec.name.clone(), image: name });
@@ -72,7 +72,7 @@ impl Pinned<'_> {
     }
 }
 
-/// Puts digests behind the names of the services' images, as far as somebody knows them.
+/// Appends a digest to each service's image name where one can be resolved.
 pub async fn pin(
     client: &Client,
     services: Vec<Pinned<'_>>,
@@ -85,7 +85,7 @@ pub async fn pin(
     services.into_iter().for_each(|service| service.settle(&found, events));
 }
 
-/// All at once. Names that nobody can tell about are left out, and said why.
+/// Resolves image names concurrently. Names that fail are omitted with a warning.
 async fn ask(
     client: &Client,
     names: BTreeSet<String>,
@@ -119,7 +119,8 @@ mod tests {
 
     use super::*;
 
-    /// What becomes of `web:1`, which the registry knows by the digest `found`.
+    /// Pins `web:1` given the registry digest `found`. Returns whether it was queried and the
+    /// resulting image.
     fn settled(current: Option<&str>, resolve: Resolve, found: Option<&str>) -> (bool, String) {
         let container = ContainerSpec { image: "web:1".to_owned(), ..ContainerSpec::default() };
         let task = TaskSpec { container: Some(container), ..TaskSpec::default() };
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn the_digest_is_asked_for_or_kept_as_was_said() {
+    fn digest_is_resolved_or_kept_per_policy() {
         use Resolve::{Always, Changed, Never};
         for (current, resolve, found, asks, image) in [
             (None, Always, Some("new"), true, "web:1@new"),

@@ -41,12 +41,13 @@ fn read_payload(source: &impl ProjectSource, file: &PayloadFile) -> Result<Vec<u
     let problem = match source.read_file(path, limit) {
         Ok(data) if !data.is_empty() => return Ok(data),
         Ok(_) => format!(
-            "{path} is empty, as no secret or config of a cluster can be; mount it as a file"
+            "{path} is empty, which is not allowed for secrets and configs; use a bind mount \
+             instead"
         ),
         Err(error) => match error.kind() {
-            ErrorKind::IsADirectory => format!("{path} is a folder; want a file"),
-            ErrorKind::FileTooLarge => format!("{path} is too large; {limit} bytes are the most"),
-            _ => format!("can't read {path}: {error}"),
+            ErrorKind::IsADirectory => format!("{path} is a directory; expected a file"),
+            ErrorKind::FileTooLarge => format!("{path} is too large; the maximum is {limit} bytes"),
+            _ => format!("cannot read {path}: {error}"),
         },
     };
     Err(file.diagnostic(problem))

@@ -1,6 +1,8 @@
-//! The project's own files that services mount. Where the node that is asked is the only one, and this host,
-//! they are mounted as they are, as with Compose. In a cluster what is small and only read goes along to
-//! every node; all else keeps its service on the node that has it.
+//! Makes bind-mounted project files available to services.
+//!
+//! On a single-node cluster on this host, they are mounted directly, as in Docker Compose.
+//! Otherwise, small files and read-only directories are copied to the nodes, and any other mount
+//! pins its service to the node that has the files.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -19,7 +21,8 @@ use shoal_rpc::client::Client;
 
 use crate::{DeployError, Event, EventSink, ProjectSource, TreeError};
 
-/// Bytes of all that is carried for a stack; requests have a bound.
+/// Maximum total size in bytes of the project files copied for a stack, bounded by the request size
+/// limit.
 const MOST_OF_ALL: usize = 15 << 20;
 const HERE: &str = "node.id==";
 
@@ -32,8 +35,8 @@ pub(crate) fn missing(source: &impl ProjectSource, stack: &Stack) -> Vec<Diagnos
         let may_be_made =
             mount.create_host_path && !names_file(&path.path) && !names_file(&path.target);
         let rule = match mount.create_host_path {
-            true => "is not there, and no folder is made in a file's place",
-            false => "is not there",
+            true => "does not exist, and it looks like a file, so no directory is created",
+            false => "does not exist",
         };
         (is_missing && !may_be_made).then(|| path.diagnostic(format!("{} {rule}", path.path)))
     });
@@ -53,13 +56,13 @@ fn is_it(mount: &Mount, path: &ProjectPath) -> bool {
     mount.r#type() == MountType::Bind && mount.target == path.target
 }
 
-/// The node that has the files.
+/// The node that has the project files.
 struct Home {
     id: String,
     name: String,
 }
 
-/// Finds a way for each of them.
+/// Copies each project mount into the spec or pins its service to this node.
 pub(crate) async fn settle(
     client: &mut Client,
     source: &impl ProjectSource,
@@ -99,7 +102,8 @@ pub(crate) async fn settle(
                 staying.entry(path.service).or_default().push((path.path.clone(), why))
             }
             Err(why) => {
-                let rule = "and this host is not the node that was asked, which could keep it; use a volume";
+                let rule = "and it cannot be mounted directly because the agent is on another host; use \
+                     a volume";
                 wrong.push(path.diagnostic(format!("{} {why}, {rule}", path.path)));
             }
         }
@@ -130,7 +134,8 @@ pub(crate) async fn settle(
     Ok(())
 }
 
-/// Tells what is in a tree. Times are none of it: a checkout of the same files is the same.
+/// Returns a tree's SHA-256 digest. Timestamps are excluded so that a fresh checkout has the same
+/// digest.
 pub fn tree_digest(tree: &FileTree) -> String {
     let mut tree = tree.clone();
     tree.entries.iter_mut().for_each(|entry| entry.modified_at = None);
@@ -151,7 +156,7 @@ fn packed(
     if is_dir && !mount.read_only {
         return Err(TreeError::Writable);
     }
-    // A copy would lack what is written to it, to a folder around it or to one in it.
+    // A copy would miss writes made through a mount of this path, an ancestor or a descendant.
     if let Some(name) = writer {
         return Err(TreeError::WrittenByService { name });
     }
@@ -186,8 +191,8 @@ fn runs_to_completion(spec: &StackSpec, path: &ProjectPath) -> bool {
         || services().flat_map(|service| &service.depends_on).any(is_end)
 }
 
-/// Files that are mounted themselves are no part of the spec. Work that has ended would count as done though they
-/// have changed, such as a migration with one more step: so its spec tells their digest.
+/// Records the digest of directly mounted files in a run-to-completion service's spec. Otherwise a
+/// completed job, such as a migration, would not rerun when its files change.
 fn tell_content(spec: &mut StackSpec, path: &ProjectPath, digest: String) {
     let service = spec.services.get_mut(path.service).and_then(|service| service.spec.as_mut());
     let Some(service) = service else { return };
@@ -195,7 +200,7 @@ fn tell_content(spec: &mut StackSpec, path: &ProjectPath, digest: String) {
     container.annotations.insert(format!("shoal.mounted:{}", path.target), digest);
 }
 
-/// Puts what is carried in the place of the mount.
+/// Replaces a bind mount with a reference to the copied files.
 fn carry(
     spec: &mut StackSpec,
     path: &ProjectPath,
@@ -212,8 +217,8 @@ fn carry(
     }
 }
 
-/// What a service has written stays where it is: nobody is to find an empty folder in its place because the
-/// same was deployed from another node.
+/// Rejects a deploy from another node that would separate a service from data it has written to a
+/// project directory. Only warns if the original node is not ready.
 async fn check_moves(
     client: &mut Client,
     stack: &Stack,

@@ -83,28 +83,28 @@ pub enum TreeError {
     #[error("is made there")]
     Missing,
     /// The path is a directory that is mounted read-write.
-    #[error("may be written to (with :ro it would go to all nodes)")]
+    #[error("is mounted writable (add :ro to copy it to all nodes)")]
     Writable,
     /// A service has a writable mount that overlaps the path.
-    #[error("may be written to by {name}")]
+    #[error("is writable by {name}")]
     WrittenByService {
         /// The service's name.
         name: String,
     },
     /// The path is inside a volume.
-    #[error("may be written to by whoever mounts its volume")]
+    #[error("is inside a volume that containers can write to")]
     InVolume,
     /// The tree exceeds [`MAX_TREE_SIZE`].
-    #[error("is too large to be carried: {} KiB are the most", MAX_TREE_SIZE >> 10)]
+    #[error("is too large to copy to other nodes: the maximum is {} KiB", MAX_TREE_SIZE >> 10)]
     TooLarge,
     /// The tree contains a socket, FIFO or device.
-    #[error("can't be carried: {special} is no file")]
+    #[error("cannot be copied to other nodes: {special} is not a regular file")]
     Special {
         /// The special file's path.
         special: String,
     },
     /// Part of the tree cannot be read.
-    #[error("can't be carried: {why}")]
+    #[error("cannot be copied to other nodes: {why}")]
     Unreadable {
         /// The source's description of the failure.
         why: String,

@@ -70,7 +70,7 @@ async fn pin_images(
 ) -> Result<(), Status> {
     let request = ListServicesRequest { stack: stack.name.clone() };
     let services = match client.control.list_services(request).await {
-        // It is new.
+        // The stack does not exist yet.
         Err(status) if status.code() == Code::NotFound => Vec::new(),
         listed => listed?.into_inner().services,
     };
@@ -115,7 +115,7 @@ fn credentials_by_service(
     services.filter_map(lookup).collect()
 }
 
-/// Why the cluster does not take the stack, with its line where it is about one.
+/// Converts a deploy error, adding its location in the compose file if the manager supplied one.
 fn refused(stack: &Stack, status: Status) -> DeployError {
     let place = status.metadata().get("shoal-place").and_then(|place| place.to_str().ok());
     match place.and_then(|place| stack.diagnostic(place, status.message())) {

@@ -1,4 +1,4 @@
-//! `extends:`: a service goes over another one, of its own file or of another.
+//! Resolves `extends:`, which merges a service over a base service from the same or another file.
 
 use shoal_proto::text::suggest::nearest;
 
@@ -8,7 +8,8 @@ use crate::path;
 use crate::spec::{Kind, TOP};
 use crate::tree::{Key, Map, Node, Place, Value};
 
-/// Services on the way to what they extend, each with its file; empty for the one at hand.
+/// The `(file, service)` pairs being resolved, for cycle detection. The current file has an empty
+/// name.
 type Way = Vec<(String, String)>;
 
 impl Loader<'_> {
@@ -24,7 +25,7 @@ impl Loader<'_> {
         }
     }
 
-    /// Afterwards the service stands for itself.
+    /// Merges the base service into service `name` and removes its `extends` attribute.
     fn extend_one(
         &mut self,
         services: &mut Map,
@@ -54,7 +55,8 @@ impl Loader<'_> {
         };
         way.pop();
         let Some(mut found) = found else {
-            // What it would have had of that one, nobody misses.
+            // Suppress a follow-on error about the image, which the base service might have
+            // supplied.
             if let Some(service) = services.get_mut(name).and_then(Node::as_map_mut) {
                 let image = Key { place: extends.place, name: "image".to_owned() };
                 let unknown = || Node::new(extends.place, Value::Wrong);
@@ -63,7 +65,7 @@ impl Loader<'_> {
             return;
         };
         strip(&mut found);
-        // A copy is one word for its writer and as much as the whole for the machine: it counts twice.
+        // One line of input copies an entire service, so charge the copy twice.
         if self.log.admit(extends.place, 2 * found.weight()).is_none() {
             return;
         }
@@ -74,8 +76,8 @@ impl Loader<'_> {
         }
     }
 
-    /// A service of the same file, with what it extends itself.
-    #[allow(clippy::too_many_arguments)] // the way is long, and each step of it is told
+    /// Returns the base service `name` from `services`, after resolving its own `extends`.
+    #[allow(clippy::too_many_arguments)] // diagnostics need the full context
     fn base(
         &mut self,
         services: &mut Map,
@@ -89,25 +91,26 @@ impl Loader<'_> {
         if way.iter().any(|(other, service)| other == file && service == name) {
             let names: Vec<&str> = way.iter().map(|(_, name)| name.as_str()).collect();
             let names = names.join(" -> ");
-            self.log.error(place, format!("{at}: services extend each other: {names} -> {name}"));
+            self.log.error(place, format!("{at}: extends cycle detected: {names} -> {name}"));
             return None;
         }
         if way.len() > MAX_DEPTH {
-            self.log.error(place, format!("{at}: more than {MAX_DEPTH} services on the way"));
+            self.log.error(place, format!("{at}: the extends chain has more than {MAX_DEPTH} services"));
             return None;
         }
         if !services.contains_key(name) {
             let near = nearest(name, services.keys().map(|key| key.name.as_str()));
             let near = near.map(|near| format!("; did you mean {near:?}?")).unwrap_or_default();
             let file = if file.is_empty() { String::new() } else { format!(" in {file}") };
-            self.log.error(place, format!("{at}: there is no service {name:?}{file}{near}"));
+            self.log.error(place, format!("{at}: undefined service {name:?}{file}{near}"));
             return None;
         }
         self.extend_one(services, name, file, scope, way);
         services.get(name).cloned()
     }
 
-    /// A service of another file, whose relative paths are from its own folder.
+    /// Returns a base service from another file, with relative paths resolved against that file's
+    /// directory.
     fn base_of(
         &mut self,
         place: Place,

@@ -1,6 +1,8 @@
-//! What included projects bring together. A file may be included by several ways, and its services are there once.
-//! Of two that only have the same name the first goes over the second, as in Compose (compose-go, `importResource`),
-//! and the file that includes them over both.
+//! Merges the resources of included projects.
+//!
+//! A file that is included several times contributes its resources once. If different resources
+//! share a name, the first overrides the second, as in Docker Compose (compose-go,
+//! `importResource`). The including file overrides both.
 
 use indexmap::map::Entry;
 
@@ -10,7 +12,7 @@ use crate::spec::{Kind, TOP};
 use crate::tree::{Map, Node, Value};
 
 impl Loader<'_> {
-    /// Puts one more project beside those before.
+    /// Merges the resources of an included project into `all`.
     pub(super) fn import(&mut self, all: &mut Map, project: Node) {
         let Value::Map(kinds) = project.value else { return };
         for (kind, node) in kinds.into_iter().filter(|(_, node)| node.value != Value::Null) {
@@ -37,15 +39,15 @@ impl Loader<'_> {
             };
             if self.is_another_variable(own, &node) {
                 let file = &self.log.source(first.place.file).path;
-                let rule = format!("{file} has one of this name with another value");
-                let want = "rename one, or include both files as one: path: [FILE, FILE]";
+                let rule = format!("already defined in {file} with a different value");
+                let want = "rename one of them, or include both files as one project: path: [FILE, FILE]";
                 self.log.error(key.place, format!("{kind}.{}: {rule}; {want}", key.name));
                 continue;
             }
             if own.is_same(&node) {
                 continue;
             }
-            // What they have together is gone over with each further file.
+            // Each additional file traverses the merged resource again, so charge for it again.
             if self.log.admit(key.place, own.weight()).is_none() {
                 return;
             }
@@ -56,8 +58,8 @@ impl Loader<'_> {
         }
     }
 
-    /// Whether two secrets or configs have their data in a variable that is not the same for both: each project may
-    /// have its own.
+    /// Returns whether two secrets or configs read the same environment variable but get different
+    /// values. Each included project can have its own environment.
     fn is_another_variable(&self, one: &Node, other: &Node) -> bool {
         let value = |node: &Node| {
             let name = node.text_of("environment")?;
@@ -69,7 +71,7 @@ impl Loader<'_> {
     }
 }
 
-/// The file over what it includes. What it says just as they do is there once.
+/// Merges `document` over the resources it includes, deduplicating identical definitions.
 pub(super) fn over(mut included: Map, document: Node) -> Node {
     for (kind, all) in &mut included {
         let (Some(own), Some(all)) =
@@ -114,7 +116,7 @@ mod tests {
     );
 
     #[test]
-    fn a_file_that_is_included_by_two_ways_is_there_once() {
+    fn repeated_include_is_deduplicated() {
         let once = read(&[("compose.yml", "include: [common.yml]"), COMMON]).unwrap();
         for text in [
             "include: [x/a.yml, y/b.yml]",
@@ -134,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_with_one_name_the_first_goes_over_the_second() {
+    fn first_include_wins_on_name_conflict() {
         let files = |a, b| {
             let main = ("compose.yml", "include: [a/a.yml, b/b.yml]");
             read(&[main, ("a/a.yml", a), ("b/b.yml", b), ("a/.env", "T=1"), ("b/.env", "T=2")])
@@ -159,14 +161,14 @@ mod tests {
         let own = web("environment: T");
         let error = files(&own, &own).unwrap_err();
         let expected =
-            "/srv/b/b.yml:2:11: secrets.t: /srv/a/a.yml has one of this name with another";
+            "/srv/b/b.yml:2:11: secrets.t: already defined in /srv/a/a.yml with a different value";
         assert!(error.starts_with(expected), "each has its own T: {error}");
         let file = web("file: /key");
         assert!(files(&file, &file).is_ok());
     }
 
     #[test]
-    fn nothing_is_fetched_from_elsewhere() {
+    fn rejects_remote_files() {
         for (text, at) in [
             (
                 "include: ['https://example.com/app.git#main']",
@@ -178,13 +180,13 @@ mod tests {
             ),
         ] {
             let error = read(&[("compose.yml", text)]).unwrap_err();
-            let expected = format!("{at} is elsewhere, and only files of this machine are read");
+            let expected = format!("{at} is a remote file, which is not supported");
             assert!(error.contains(&expected), "{error}");
         }
     }
 
     #[test]
-    fn the_file_itself_goes_over_what_it_includes() {
+    fn including_file_overrides_included() {
         let main = "include: [common.yml]\nservices: {db: {image: own}}";
         let read = read(&[("compose.yml", main), COMMON]).unwrap();
         let printed = read.project.to_yaml();

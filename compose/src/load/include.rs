@@ -1,4 +1,4 @@
-//! `include:`: other projects go below this one, each read with its own folder and variables.
+//! Resolves `include:`. Each included project is loaded with its own directory and environment.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -8,9 +8,10 @@ use super::{Environment, Loader, MAX_DEPTH, Scope};
 use crate::tree::{Map, Node, Value};
 use crate::{dotenv, path};
 
-/// Projects that are included by several ways, each with other variables, are soon more than anybody can read.
+/// Maximum number of included projects. Including the same files with different environments can
+/// grow exponentially.
 const MOST: usize = 1000;
-/// What a project gives to the one that includes it.
+/// Sections imported from an included project.
 const SHARED: [&str; 6] = ["services", "volumes", "networks", "secrets", "configs", "models"];
 
 impl Loader<'_> {
@@ -35,7 +36,7 @@ impl Loader<'_> {
         };
         if scope.trail.iter().any(|file| file == first) || scope.trail.len() > MAX_DEPTH {
             let way = scope.trail.join(" -> ");
-            let rule = format!("files include each other: {way} -> {first}");
+            let rule = format!("include cycle detected: {way} -> {first}");
             self.log.error(entry.place, format!("include: {rule}"));
             return None;
         }
@@ -68,13 +69,14 @@ impl Loader<'_> {
         if let Value::Map(entries) = &mut project.value {
             entries.retain(|key, _| SHARED.contains(&key.name.as_str()));
         }
-        // What is kept counts as well.
+        // The cached copy also counts toward the size limit.
         self.log.admit(entry.place, project.weight())?;
         self.included.insert(included, project.clone());
         Some(project)
     }
 
-    /// Those that there are, and its own below them, with their number.
+    /// Adds an included project's variables to the parent environment, which takes precedence.
+    /// Returns the result and its index.
     fn with(&mut self, mut own: Environment, scope: &Scope) -> (Arc<Environment>, usize) {
         own.retain(|name, _| !scope.environment.contains_key(name));
         if own.is_empty() {
@@ -86,7 +88,7 @@ impl Loader<'_> {
         (own, self.environments.included.len())
     }
 
-    /// What its env files say, or the `.env` of its folder.
+    /// Loads an included project's env files, or by default the `.env` file in its directory.
     fn variables(
         &mut self,
         entry: &Node,
@@ -104,7 +106,7 @@ impl Loader<'_> {
                 Ok(text) => text,
                 Err(error) if !is_asked && is_absent(error.kind()) => continue,
                 Err(error) => {
-                    let rule = format!("include.env_file: can't read {path}: {error}");
+                    let rule = format!("include.env_file: cannot read {path}: {error}");
                     self.log.error(file.place, rule);
                     return None;
                 }
@@ -122,7 +124,8 @@ impl Loader<'_> {
     }
 }
 
-/// A folder of that name is no file either: Python's virtual environments are often called so.
+/// Returns whether `error` means that there is no `.env` file. This includes a directory, since
+/// Python virtual environments are often named `.env`.
 fn is_absent(error: ErrorKind) -> bool {
     matches!(error, ErrorKind::NotFound | ErrorKind::IsADirectory)
 }

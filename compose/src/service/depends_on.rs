@@ -1,4 +1,4 @@
-//! `depends_on:`
+//! Converts `depends_on:` to service dependencies.
 
 use shoal_proto::spec::colocation::OF_SERVICE;
 use shoal_proto::v1::{ContainerSpec, Dependency, DependencyCondition};
@@ -28,7 +28,7 @@ pub(super) fn read(names: &Names<'_>, service: &mut Section<'_>, log: &mut Log) 
     read.collect()
 }
 
-/// Whoever shares something of another service starts after it, whether the file says so or not.
+/// Adds an implicit dependency on each service whose namespace the container shares.
 pub(super) fn add_shared(container: &ContainerSpec, dependencies: &mut Vec<Dependency>) {
     for mode in [&container.network_mode, &container.ipc_mode, &container.pid_mode] {
         let Some(service) = mode.strip_prefix(OF_SERVICE) else { continue };

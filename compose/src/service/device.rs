@@ -1,12 +1,11 @@
-//! Devices: by their paths on the node, by the names that their vendors give them (CDI), or by what
-//! they can.
+//! Converts device requests made by host path, by CDI name or by capability.
 
 use shoal_proto::v1::{ContainerSpec, Device};
 
 use crate::diagnostic::Log;
 use crate::mapping_reader::{Section, whole};
 
-/// What NVIDIA's driver can be asked to bring along; a CDI description brings all of it.
+/// Capabilities of the NVIDIA driver. A CDI spec provides all of them.
 const OF_GPUS: [&str; 10] = [
     "gpu",
     "nvidia",
@@ -29,7 +28,7 @@ pub(super) fn read(service: &mut Section<'_>, spec: &mut ContainerSpec, log: &mu
         let access = section.parsed("permissions", log, |text| {
             match text.chars().all(|one| "rwm".contains(one)) {
                 true => Ok(text.to_owned()),
-                false => Err(format!("{text:?} is not of r, w and m")),
+                false => Err(format!("invalid permissions {text:?}: expected a combination of r, w and m")),
             }
         });
         let place = section.place();
@@ -42,8 +41,8 @@ pub(super) fn read(service: &mut Section<'_>, spec: &mut ContainerSpec, log: &mu
             }),
             false if source.contains('=') => spec.cdi_devices.push(source),
             false => {
-                let rule = "want a path such as /dev/dri, or a name such as nvidia.com/gpu=0";
-                log.error(place, format!("{path}: {source:?} is no device; {rule}"));
+                let rule = "expected a path such as /dev/dri, or a CDI name such as nvidia.com/gpu=0";
+                log.error(place, format!("{path}: invalid device {source:?}: {rule}"));
             }
         }
     }
@@ -51,7 +50,7 @@ pub(super) fn read(service: &mut Section<'_>, spec: &mut ContainerSpec, log: &mu
     requested(service, "gpus", spec, log);
 }
 
-/// `gpus`, and `devices` of what `deploy` reserves.
+/// Converts `gpus` or `deploy.resources.reservations.devices` to CDI device names.
 pub(super) fn requested(
     section: &mut Section<'_>,
     key: &str,
@@ -64,7 +63,7 @@ pub(super) fn requested(
         let capabilities = section.texts("capabilities");
         let ids = section.texts("device_ids");
         let count = section.parsed("count", log, whole::<i64>);
-        section.idle("options", "nobody reads them; its vendor describes the device", log);
+        section.idle("options", "devices are configured by the vendor's CDI spec", log);
         let class = match capabilities.iter().find(|one| !OF_GPUS.contains(&one.as_str())) {
             Some(other) if !capabilities.iter().any(|one| one == "gpu") => other.as_str(),
             _ => "gpu",
@@ -72,21 +71,21 @@ pub(super) fn requested(
         let kind = section.parsed("driver", log, |text| match text {
             "nvidia" | "amd" | "intel" => Ok(format!("{text}.com/{class}")),
             "cdi" => Ok(String::new()),
-            _ => Err(format!("{text:?} is unknown; want nvidia, amd, intel or cdi")),
+            _ => Err(format!("unknown driver {text:?}: expected nvidia, amd, intel or cdi")),
         });
         let place = section.place();
         section.finish(log);
         let kind = kind.unwrap_or_else(|| class.to_owned());
         match (kind.as_str(), ids.is_empty(), count) {
             ("", true, _) => {
-                let rule = "want the names of devices, as in device_ids: [nvidia.com/gpu=0]";
+                let rule = "the cdi driver requires device names, as in device_ids: [nvidia.com/gpu=0]";
                 log.error(place, format!("{path}: {rule}"));
             }
             ("", false, _) => spec.cdi_devices.extend(ids),
             (_, false, _) => {
                 spec.cdi_devices.extend(ids.iter().map(|id| format!("{kind}={id}")));
             }
-            // So many of those that there are: they are named by number from 0.
+            // Request the first `count` devices, which are numbered from 0.
             (_, true, Some(count @ 0..)) => {
                 spec.cdi_devices.extend((0..count.min(64)).map(|index| format!("{kind}={index}")));
             }

@@ -1,4 +1,4 @@
-//! `dns`, `dns_search` and `dns_opt`.
+//! Converts `dns`, `dns_search` and `dns_opt`.
 
 use shoal_proto::net::resolver;
 use shoal_proto::v1::ContainerSpec;

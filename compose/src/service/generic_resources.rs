@@ -1,4 +1,4 @@
-//! `generic_resources:` of `deploy.resources.reservations`, each kind once.
+//! Converts `deploy.resources.reservations.generic_resources`. Each kind may appear only once.
 
 use shoal_proto::v1::GenericReservation;
 
@@ -14,16 +14,16 @@ pub(super) fn read(reservations: &mut Section<'_>, log: &mut Log) -> Vec<Generic
         // `{kind: gpu, value: 2}`
         let Some(mut spec) = Section::of(&path, item).part(SPEC) else { continue };
         let kind = spec.parsed("kind", log, |text| match text {
-            "" => Err("want a name such as gpu"),
+            "" => Err("expected a name such as gpu"),
             kind => Ok(kind.to_owned()),
         });
         let count = spec.parsed("value", log, |text| match whole::<u64>(text) {
-            Ok(0) => Err("want 1 or more".to_owned()),
+            Ok(0) => Err("must be at least 1".to_owned()),
             count => count.map_err(|error| error.to_string()),
         });
         let Some((kind, count)) = kind.zip(count) else { continue };
         if read.iter().any(|other| other.kind == kind) {
-            log.error(item.place, format!("{path}: {kind:?} is there twice"));
+            log.error(item.place, format!("{path}: duplicate kind {kind:?}"));
             continue;
         }
         read.push(GenericReservation { kind, count });

@@ -1,4 +1,4 @@
-//! `healthcheck:`
+//! Converts the `healthcheck:` section of a service.
 
 use shoal_proto::v1::HealthCheck;
 
@@ -24,16 +24,17 @@ pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> Option<HealthChe
     let words: Vec<&str> = check.test.iter().map(String::as_str).collect();
     let path = section.at("test");
     match (test, &words[..]) {
-        // Without words it is the image's.
+        // An empty test inherits the image's health check command.
         (None, _) | (_, [] | ["NONE"] | ["CMD", _, ..] | ["CMD-SHELL", _]) => {}
         (Some(test), ["CMD-SHELL", first, ..]) => {
             let rule = format!(
-                "the shell runs {first:?} alone, as with Docker: what follows are its $0, $1 and on"
+                "as in Docker, the shell runs only {first:?} and receives the remaining items as \
+                 $0, $1, etc."
             );
-            log.warn(test.place, format!("{path}: {rule}; write all of it as one text"));
+            log.warn(test.place, format!("{path}: {rule}; write the command as a single string"));
         }
         (Some(test), _) => {
-            let rule = "want [\"CMD\", COMMAND…], [\"CMD-SHELL\", LINE], [\"NONE\"] or a line";
+            let rule = "expected [\"CMD\", COMMAND…], [\"CMD-SHELL\", LINE], [\"NONE\"] or a string";
             log.error(test.place, format!("{path}: {rule}"));
         }
     }

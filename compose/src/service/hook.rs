@@ -1,4 +1,4 @@
-//! `post_start:` and `pre_stop:`
+//! Converts the `post_start:` and `pre_stop:` lifecycle hooks.
 
 use shoal_proto::v1::Hook;
 
@@ -21,7 +21,7 @@ pub(super) fn read(service: &mut Section<'_>, key: &str, log: &mut Log) -> Vec<H
         let place = section.place();
         section.finish(log);
         if hook.command.is_empty() {
-            log.error(place, format!("{path}.command: is missing; want what is to be run"));
+            log.error(place, format!("{path}.command: is missing; expected a command to run"));
             return None;
         }
         Some(hook)

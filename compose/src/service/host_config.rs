@@ -1,5 +1,4 @@
-//! What a container has of its node, and how far it is kept apart from it: devices, rights, namespaces,
-//! its log, and what it alone calls others by.
+//! Converts a container's host configuration: devices, privileges, namespaces, logging and links.
 
 use shoal_proto::spec::log as logs;
 use shoal_proto::v1::{ContainerSpec, LogDriver};
@@ -10,10 +9,11 @@ use crate::mapping_reader::Section;
 use crate::stack::Names;
 use crate::tree::weight_of;
 
-/// Programs that do with a container what a node does by itself.
+/// OCI runtimes that are accepted as equivalent to the built-in runtime.
 const RUNTIMES: [&str; 4] = ["runc", "crun", "youki", "io.containerd.runc.v2"];
 
-/// What Docker's files have beside each entry, and how it gets there.
+/// Docker log options for entry metadata and delivery mode. They are ignored with a warning unless
+/// the driver is journald.
 const IDLE_OPTIONS: [&str; 7] =
     ["tag", "labels", "labels-regex", "env", "env-regex", "mode", "max-buffer-size"];
 
@@ -33,13 +33,13 @@ pub(super) fn read(
     let host = |key: &str, why: &'static str, service: &mut Section<'_>, log: &mut Log| {
         let mode = service.parsed(key, log, |text| match text {
             "host" => Ok(text.to_owned()),
-            _ => Err(format!("{text:?} is unknown; want host, {why}")),
+            _ => Err(format!("invalid value {text:?}: expected host, {why}")),
         });
         mode.unwrap_or_default()
     };
-    spec.uts_mode = host("uts", "or leave it out for names of its own", service, log);
-    spec.userns_mode = host("userns_mode", "or leave it out for what the node does", service, log);
-    // Swarm's name for it; the tables of the specification let nothing else through.
+    spec.uts_mode = host("uts", "or omit it for a private UTS namespace", service, log);
+    spec.userns_mode = host("userns_mode", "or omit it to use the node's default", service, log);
+    // Swarm's name for `cgroup`. The schema has already validated the value.
     let cgroup = service.text("cgroupns_mode");
     spec.cgroup_mode = service.text("cgroup").or(cgroup).unwrap_or_default();
     spec.cgroup_parent = service.text("cgroup_parent").unwrap_or_default();
@@ -49,7 +49,7 @@ pub(super) fn read(
     });
     let isolation = |text: &str| match text {
         "default" => Ok(()),
-        _ => Err(format!("{text:?} is for containers of Windows; leave it out")),
+        _ => Err(format!("{text:?} applies only to Windows containers; remove it")),
     };
     service.parsed("isolation", log, isolation);
     security(names, service, spec, log);
@@ -57,13 +57,14 @@ pub(super) fn read(
     links(names, service, spec);
 }
 
-/// A node has one runtime, its own. What others are known for it does by devices' descriptions.
+/// Converts `runtime:`. Nodes only have the built-in runtime, so `nvidia` is translated to CDI
+/// devices.
 fn runtime(service: &mut Section<'_>, spec: &mut ContainerSpec, log: &mut Log) {
     let runtime = service.parsed("runtime", log, |text| match text {
         "nvidia" => Ok(text.to_owned()),
         _ if RUNTIMES.contains(&text) => Ok(String::new()),
         _ => Err(format!(
-            "there is no {text:?} here: nodes run containers by themselves; leave it out"
+            "unsupported runtime {text:?}: nodes use the built-in runtime; remove this attribute"
         )),
     });
     if runtime.as_deref() != Some("nvidia") || !spec.cdi_devices.is_empty() {
@@ -79,7 +80,7 @@ fn security(names: &Names<'_>, service: &mut Section<'_>, spec: &mut ContainerSp
     let path = service.at("security_opt");
     for item in service.items("security_opt") {
         let text = item.as_text().unwrap_or_default();
-        // Docker's older form has a colon.
+        // Docker's legacy syntax uses a colon.
         let (name, value) = text.split_once(['=', ':']).unwrap_or((text, ""));
         let option = match (name, value) {
             ("no-new-privileges", "" | "true") => {
@@ -91,16 +92,16 @@ fn security(names: &Names<'_>, service: &mut Section<'_>, spec: &mut ContainerSp
             ("seccomp", file) if !file.is_empty() => names
                 .profile(file)
                 .map(|profile| format!("seccomp={profile}"))
-                .map_err(|error| format!("can't read {file}: {error}")),
+                .map_err(|error| format!("cannot read {file}: {error}")),
             ("apparmor" | "label", value) if !value.is_empty() => Ok(format!("{name}={value}")),
             ("systempaths", "unconfined") => Ok(format!("{name}={value}")),
             _ => Err(format!(
-                "{text:?} is unknown; there are no-new-privileges, seccomp=, apparmor=, label= and \
-                 systempaths=unconfined"
+                "unknown option {text:?}; valid values: no-new-privileges, seccomp=, apparmor=, \
+                 label= and systempaths=unconfined"
             )),
         };
         match option {
-            // A profile's text is each service's own.
+            // Each service holds its own copy of the profile.
             Ok(option) => {
                 if log.admit(item.place, weight_of(option.len())).is_some() {
                     spec.security.push(option);
@@ -123,7 +124,7 @@ fn logging(service: &mut Section<'_>, log: &mut Log) -> Option<LogDriver> {
     for (key, value) in section.pairs("options") {
         let (name, value) = (&key.name, value.unwrap_or_default());
         if driver.name != "journald" && IDLE_OPTIONS.contains(&name.as_str()) {
-            let rule = "has no effect: an entry of the log has its time, its stream and its text";
+            let rule = "has no effect: log entries contain only a timestamp, stream and message";
             log.warn(key.place, format!("{path}.{name}: {rule}"));
             continue;
         }
@@ -136,14 +137,14 @@ fn logging(service: &mut Section<'_>, log: &mut Log) -> Option<LogDriver> {
     Some(driver)
 }
 
-/// `NAME[:ALIAS]`, of services of this file and of what is elsewhere.
+/// Converts the `NAME[:ALIAS]` entries of `links` and `external_links`.
 fn links(names: &Names<'_>, service: &mut Section<'_>, spec: &mut ContainerSpec) {
     for key in ["links", "external_links"] {
         for item in service.items(key) {
             let text = item.as_text().unwrap_or_default();
             let (other, alias) = text.split_once(':').unwrap_or((text, text));
             let target = match key {
-                // Whether it may be missing was for `depends_on` to say.
+                // The `depends_on` check has already reported missing required services.
                 "links" if !names.has_service(other) => continue,
                 "links" => names.full(other),
                 _ => other.to_owned(),

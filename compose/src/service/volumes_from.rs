@@ -1,4 +1,5 @@
-//! `volumes_from:`: what other services mount is mounted at the same places, unless there is something.
+//! Converts `volumes_from:`, which inherits another service's mounts unless their targets are
+//! already in use.
 
 use shoal_proto::v1::{Mount, MountType, VolumesFrom};
 
@@ -8,11 +9,11 @@ use crate::mapping_reader::Section;
 use crate::stack::Names;
 use crate::tree::Node;
 
-/// Services that take over what others take over are followed so far.
+/// Maximum length of a `volumes_from` chain.
 const MAX_DEPTH: usize = 50;
 
-/// Adds what has a name to the service's own mounts. Volumes without one are of each container, as are those that only
-/// its image declares: who has them is returned, for the node to mount them.
+/// Adds inherited mounts that have a source to `mounts`. Returns the services whose anonymous and
+/// image-declared volumes the node must also mount, since those exist per container.
 pub(super) fn read(
     names: &Names<'_>,
     service: &mut Section<'_>,
@@ -38,26 +39,26 @@ fn of_others(
             _ => (text, ""),
         };
         if name.starts_with("container:") {
-            let rule = "a container of no service may be on another node; name the volumes";
+            let rule = "a standalone container may be on another node; use named volumes instead";
             log.error(item.place, format!("{path}: {text:?}: {rule}"));
             continue;
         }
-        // Whether it may be missing was for `depends_on` to say.
+        // The `depends_on` check has already reported missing required services.
         let Some(other) = names.service(name) else { continue };
-        // A circle has been refused as one of dependencies.
+        // The cycle has already been reported as a dependency cycle.
         if trail.contains(&name) {
             continue;
         }
         if trail.len() > MAX_DEPTH {
-            log.error(item.place, format!("{path}: more than {MAX_DEPTH} services on the way"));
+            log.error(item.place, format!("{path}: the volumes_from chain has more than {MAX_DEPTH} services"));
             return owners;
         }
-        // All ways to it are gone, of which a few services can have a great many.
+        // Every path to the service is traversed, and the number of paths can grow exponentially.
         let volumes = other.get("volumes").map_or(0, Node::weight);
         if log.admit(item.place, 1 + volumes).is_none() {
             return owners;
         }
-        // What is wrong with it is told once, where it stands.
+        // Errors in the other service are deduplicated and reported at its own location.
         let mut other = Section::of(&format!("services.{name}"), other);
         let mut theirs = volume::read(names, &mut other, log);
         let further = of_others(names, &mut other, &mut theirs, &[trail, &[name]].concat(), log);
@@ -68,13 +69,13 @@ fn of_others(
         for mut mount in theirs {
             if is_shared(&mount) && mounts.iter().all(|one| one.target != mount.target) {
                 mount.read_only |= access == "ro";
-                // It is as the other has it, also when that is empty.
+                // Do not populate an inherited volume from the image, even if it is empty.
                 mount.no_copy = mount.r#type() == MountType::Volume;
                 mounts.push(mount);
             }
         }
         let own = VolumesFrom { service: names.full(name), read_only: false };
-        // Nobody waits until it is due.
+        // Do not make the service wait for a scheduled job's next run.
         let own = (!is_scheduled).then_some(own);
         for mut owner in own.into_iter().chain(further) {
             owner.read_only |= access == "ro";
@@ -86,20 +87,22 @@ fn of_others(
     owners
 }
 
-/// A tmpfs is each container's own, as in Docker; and so is a volume without a name until its node says whose it is.
+/// Returns whether a mount can be inherited by copying its spec. A tmpfs is private to its
+/// container, as in Docker, and anonymous volumes are resolved by the node.
 fn is_shared(mount: &Mount) -> bool {
     !mount.source.is_empty() && mount.r#type() != MountType::Tmpfs
 }
 
-/// What a job with a schedule mounts and nobody else can have: each of its runs has another.
+/// Returns an error message if a scheduled job has an anonymous volume, which changes on every run,
+/// or has no mounts to inherit.
 fn passing(theirs: &[Mount]) -> Option<String> {
     let is_unnamed =
         |mount: &&Mount| mount.source.is_empty() && mount.r#type() == MountType::Volume;
-    let rule = "a job with a schedule has other volumes without a name in each run";
+    let rule = "a scheduled job gets new anonymous volumes on every run";
     match theirs.iter().find(is_unnamed) {
-        Some(mount) => Some(format!("{rule}; name the one at {}", mount.target)),
+        Some(mount) => Some(format!("{rule}; use a named volume at {}", mount.target)),
         None if theirs.iter().any(is_shared) => None,
-        None => Some(format!("{rule}, and mounts nothing else")),
+        None => Some(format!("{rule}, and this job has no other mounts to inherit")),
     }
 }
 
@@ -110,7 +113,7 @@ mod tests {
 
     use crate::{LoadOptions, SourceFile, load_stack};
 
-    /// The services whose own volumes web has, and where it mounts some with a name.
+    /// Returns the `volumes_from` services and the mount targets of the `web` service.
     fn shared(schedule: &str) -> (Vec<String>, Vec<String>) {
         let text = format!(
             "services:\n  web: {{image: a, volumes_from: [report]}}\n  report:\n    image: a\n    \
@@ -133,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_job_with_a_schedule_others_have_what_has_a_name_and_wait_for_no_run() {
+    fn inherits_named_volumes_of_scheduled_job_without_waiting() {
         let pages = vec!["/pages".to_owned()];
         assert_eq!(shared("restart: always"), (vec!["shop_report".to_owned()], pages.clone()));
         assert_eq!(shared("x-shoal-schedule: '@daily'"), (Vec::new(), pages));

@@ -1,9 +1,10 @@
-//! `extra_hosts:`, in all its forms.
+//! Normalizes the forms of `extra_hosts:`.
 
 use crate::normalize::Reader;
 use crate::tree::{Node, Value};
 
-/// `NAME=ADDRESS` for each address: from `NAME:ADDRESS`, `NAME=ONE,OTHER`, and mappings.
+/// Expands `NAME:ADDRESS`, `NAME=ADDRESS,ADDRESS` and mappings to one `NAME=ADDRESS` item per
+/// address.
 pub(crate) fn hosts(reader: &mut Reader<'_>, node: &mut Node) {
     let mut hosts = Vec::new();
     match std::mem::replace(&mut node.value, Value::Wrong) {
@@ -28,7 +29,7 @@ pub(crate) fn hosts(reader: &mut Reader<'_>, node: &mut Node) {
                 let text = item.as_text().unwrap_or_default();
                 let Some((name, addresses)) = text.split_once('=').or_else(|| text.split_once(':'))
                 else {
-                    reader.refuse(item.place, format!("{text:?} is not NAME=ADDRESS"));
+                    reader.refuse(item.place, format!("invalid entry {text:?}: expected NAME=ADDRESS"));
                     continue;
                 };
                 for address in addresses.split(',') {
@@ -37,7 +38,7 @@ pub(crate) fn hosts(reader: &mut Reader<'_>, node: &mut Node) {
             }
         }
         other => {
-            let rule = format!("want a mapping or a list, found {}", other.describe());
+            let rule = format!("expected a mapping or a list, found {}", other.describe());
             return reader.refuse(node.place, rule);
         }
     }
@@ -53,10 +54,10 @@ fn host(
 ) {
     let Some(address) = address else {
         let found = node.value.describe();
-        return reader.refuse(node.place, format!("want an address for {name}, found {found}"));
+        return reader.refuse(node.place, format!("expected an address for {name}, found {found}"));
     };
     if name.is_empty() || name.contains([':', '=']) {
-        return reader.refuse(node.place, format!("{name:?} is no name of a host"));
+        return reader.refuse(node.place, format!("invalid hostname {name:?}"));
     }
     let bare = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     hosts.push(Node::text(node.place, format!("{name}={}", bare.unwrap_or(address))));

@@ -1,9 +1,9 @@
-//! What stands beside the services.
+//! Normalizes top-level networks, volumes, secrets and configs.
 
 use crate::normalize::Reader;
 use crate::tree::{Key, Node, Value};
 
-/// `external: {name: NAME}`, as in old files, is `external: true` and `name: NAME`.
+/// Rewrites the legacy `external: {name: NAME}` to `external: true` and `name: NAME`.
 pub(crate) fn external(reader: &mut Reader<'_>, node: &mut Node) {
     let Value::Map(entries) = &mut node.value else { return };
     let Some(external) = entries.get_mut("external") else { return };
@@ -17,13 +17,14 @@ pub(crate) fn external(reader: &mut Reader<'_>, node: &mut Node) {
     let Some(name) = name else { return };
     match entries.get("name") {
         Some(own) if own.as_text() != name.as_text() => {
-            reader.refuse(place, "has a name here and another one in external; name is enough");
+            reader.refuse(place, "name conflicts with external.name; use only name");
         }
         _ => drop(entries.insert(Key { place, name: "name".to_owned() }, name)),
     }
 }
 
-/// A volume, which may be a folder of the host by its driver's options.
+/// Normalizes a top-level volume. If its driver options bind a host directory, makes that path
+/// absolute.
 pub(crate) fn volume_resource(reader: &mut Reader<'_>, node: &mut Node) {
     external(reader, node);
     if node.text_of("driver") != Some("local") {

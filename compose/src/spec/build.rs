@@ -1,4 +1,4 @@
-//! `build:` of a service.
+//! Schema of a service's `build:` section.
 
 use super::service::{HOSTS, PAYLOAD, ULIMITS};
 use super::{Attribute, GIVEN, Kind, LABELS, SET, Same, TEXTS, VARIABLES, a};

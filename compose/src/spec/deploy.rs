@@ -1,4 +1,4 @@
-//! `deploy:` of a service.
+//! Schema of a service's `deploy:` section.
 
 use super::{Attribute, Kind, LABELS, Same, TEXTS, a, always, there, wanted};
 use crate::short_syntax;
@@ -26,7 +26,7 @@ const PLACEMENT: &[Attribute] = &[
             &Kind::Record(&[wanted(
                 "spread",
                 Kind::Text,
-                "what to spread over, as in {spread: node.labels.zone}",
+                "a node attribute to spread over, as in {spread: node.labels.zone}",
             )]),
             Same::Whole,
         ),
@@ -63,7 +63,7 @@ const GENERIC: &[Attribute] = &[wanted(
     "discrete_resource_spec",
     Kind::Record(&[
         wanted("kind", Kind::Text, "a name such as gpu"),
-        wanted("value", Kind::Whole, "how many"),
+        wanted("value", Kind::Whole, "a count"),
     ]),
     "a kind and a number, as in {kind: gpu, value: 2}",
 )];

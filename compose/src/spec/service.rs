@@ -1,4 +1,4 @@
-//! A service's attributes.
+//! Schema of a service's attributes.
 
 use super::build::BUILD;
 use super::deploy::{DEPLOY, DEVICE_REQUESTS};
@@ -131,7 +131,7 @@ const SCHEDULE: &[Attribute] = &[
     a("time_zone", Kind::Text),
 ];
 
-/// `NAME=ADDRESS` texts; a name may have several.
+/// A list of `NAME=ADDRESS` strings. A name may have several addresses.
 pub(super) const HOSTS: Kind =
     Kind::Short(short_syntax::hosts, &Kind::List(&Kind::Text, Same::Text));
 
@@ -142,7 +142,7 @@ const BOTH: &str = "both soft and hard, or one number for both";
 const ULIMIT: &[Attribute] =
     &[wanted("hard", Kind::Whole, BOTH), wanted("soft", Kind::Whole, BOTH)];
 
-/// A secret or config that a service uses.
+/// A service's reference to a secret or config.
 pub(super) const PAYLOAD: Kind = Kind::Named(
     "source",
     &Kind::Record(&[

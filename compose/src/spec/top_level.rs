@@ -1,4 +1,4 @@
-//! What stands beside the services: networks, volumes, secrets, configs and models.
+//! Schemas of top-level networks, volumes, secrets, configs and models.
 
 use super::{Attribute, Kind, LABELS, OPTIONS, Same, TEXTS, a, always, needed, there};
 

@@ -1,11 +1,11 @@
-//! `driver_opts:` of a network.
+//! Converts a network's `driver_opts:`.
 
 use shoal_proto::net::mtu::{self, MtuError};
 
 use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
 
-/// The MTU that they ask for; 0: none.
+/// Validates the driver options and returns the requested MTU, or 0 if none is set.
 pub(super) fn mtu(network: &mut Section<'_>, has_ipv6: bool, log: &mut Log) -> u32 {
     let at = network.at("driver_opts");
     let mut asked = 0;
@@ -27,7 +27,7 @@ pub(super) fn mtu(network: &mut Section<'_>, has_ipv6: bool, log: &mut Log) -> u
         }
         match mtu::of_option(&key.name, value, has_ipv6) {
             Ok(mtu) if asked != 0 && asked != mtu => {
-                log.error(key.place, format!("{path}: the MTU is {asked} by another option"));
+                log.error(key.place, format!("{path}: another option already sets the MTU to {asked}"));
             }
             Ok(mtu) => asked = mtu,
             Err(error @ MtuError::Unknown { .. }) => {
@@ -39,16 +39,16 @@ pub(super) fn mtu(network: &mut Section<'_>, has_ipv6: bool, log: &mut Log) -> u
     asked
 }
 
-/// What the names of options for Docker's bridges begin with (Docker's manual, "Bridge network driver").
+/// Prefix of Docker's bridge options (Docker docs, "Bridge network driver").
 const OF_BRIDGES: &str = "com.docker.network.bridge.";
 
-/// What an option for bridges is to a network that has none.
+/// How a Docker bridge option is handled, given that Shoal networks have no bridge.
 enum Bearing {
-    /// It is so anyway.
+    /// The option matches the default behavior.
     Usual,
-    /// There is nothing that it could be about.
+    /// The option is ignored with this warning.
     Idle(&'static str),
-    /// It asks for what there is not.
+    /// The option is rejected with this error.
     Refused(&'static str),
     Unknown,
 }
@@ -57,17 +57,18 @@ fn of_bridge(option: &str, value: &str) -> Bearing {
     let is_on = ["true", "1"].contains(&value);
     match option {
         "name" => {
-            Bearing::Idle("networks have no bridge; the host's own rules can name the subnet")
+            Bearing::Idle("networks have no bridge interface; match on the subnet in host firewall rules")
         }
         "enable_icc" | "enable_ip_masquerade" if is_on => Bearing::Usual,
         "enable_icc" => {
-            Bearing::Refused("containers of a network reach each other; give them several")
+            Bearing::Refused("traffic between containers on one network cannot be disabled; use separate \
+                 networks")
         }
         "enable_ip_masquerade" => {
-            Bearing::Refused("others see a container's packets come from its node; leave it out")
+            Bearing::Refused("masquerading cannot be disabled; remove this option")
         }
         "host_binding_ipv4" if ["", "0.0.0.0"].contains(&value) => Bearing::Usual,
-        "host_binding_ipv4" => Bearing::Refused("say the address at each of the services' ports"),
+        "host_binding_ipv4" => Bearing::Refused("not supported; set the host IP on each published port instead"),
         _ => Bearing::Unknown,
     }
 }

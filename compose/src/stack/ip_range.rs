@@ -1,4 +1,4 @@
-//! `ip_range:` and `aux_addresses:` of an entry below `ipam.config`.
+//! Converts `ip_range:` and `aux_addresses:` of an `ipam.config` entry.
 
 use shoal_proto::net::ip_range;
 use shoal_proto::v1::NetworkSpec;
@@ -7,7 +7,7 @@ use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
 use crate::tree::Place;
 
-/// As written.
+/// The unvalidated `ip_range` and `aux_addresses` values.
 pub(super) struct Given {
     range: Option<(Place, String)>,
     auxiliary: Vec<(Place, String, String)>,
@@ -24,7 +24,8 @@ impl Given {
         Self { range, auxiliary: auxiliary.collect(), path }
     }
 
-    /// Puts it into the spec, which has its subnet and gateway.
+    /// Validates the values and stores them in `spec`, whose subnet and gateway must already be
+    /// set.
     pub(super) fn apply(self, spec: &mut NetworkSpec, log: &mut Log) {
         let Self { range, auxiliary, path } = self;
         if let Some((place, text)) = range {

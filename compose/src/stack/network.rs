@@ -1,4 +1,4 @@
-//! `networks:` at the top level.
+//! Converts the top-level `networks:` section.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -14,19 +14,19 @@ use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
 use crate::tree::{Key, Node, Place};
 
-/// Those that the stack makes, by their keys.
+/// Returns the non-external networks, keyed as in the compose file.
 pub(super) fn own(networks: &[StackNetwork]) -> BTreeMap<String, NetworkSpec> {
     let own = networks.iter().filter(|network| !network.external);
     own.filter_map(|network| Some((network.key.clone(), network.spec.clone()?))).collect()
 }
 
-/// Both of a network's ranges, where both are known.
+/// Returns a network's IPv4 and IPv6 subnets if both are set.
 pub(crate) fn ranges(spec: &NetworkSpec) -> Option<(Ipv4Net, Ipv6Net)> {
     Some((spec.subnet.parse().ok()?, dual_stack::asked(spec).ok()??))
 }
 
-/// Has networks know which addresses of services go together, where that does not follow from them. Returns
-/// what stands against it, with the network's key; the first is enough.
+/// Records in each network the static IPv4/IPv6 address pairs that differ from the default mapping.
+/// Returns the first conflict and its network's key.
 pub(super) fn pair(
     networks: &mut [StackNetwork],
     services: &[StackService],
@@ -42,7 +42,7 @@ pub(super) fn pair(
         let Some(asked) = asked.get(network.key.as_str()) else { continue };
         let Some(spec) = &mut network.spec else { continue };
         let Some((subnet, subnet6)) = ranges(spec) else { continue };
-        // What no container can have was refused at its line.
+        // Invalid addresses have already been reported.
         let can_be = |address: IpAddr| host_address::check(spec, address).is_ok();
         let pairs =
             asked.iter().filter(|(one, two)| can_be((*one).into()) && can_be((*two).into()));
@@ -56,7 +56,7 @@ pub(super) fn pair(
     None
 }
 
-/// Where a service asks for the address that the error is about, with its path.
+/// Returns the location and attribute path of the `ipv6_address` that caused `error`.
 pub(super) fn asker(
     project: &Project,
     network: &str,
@@ -84,15 +84,16 @@ pub(super) fn read<'a>(
         section.parsed("driver", log, |driver| match driver {
             "bridge" | "overlay" | "default" | "" => Ok(()),
             "macvlan" | "ipvlan" => {
-                let rule = "containers can't have addresses of the host's own network yet";
-                let want = "publish ports, or give the services network_mode: host";
-                Err(format!("{rule}; leave the driver out and {want}"))
+                let rule = "attaching containers directly to the host's LAN is not supported yet";
+                let want = "publish ports, or set network_mode: host on the services";
+                Err(format!("{rule}; remove the driver and {want}"))
             }
             "host" | "none" => Err(format!(
-                "{driver} is no network here; give the services network_mode: {driver}"
+                "the {driver} driver is not supported; set network_mode: {driver} on the \
+                 services instead"
             )),
             other => {
-                let rule = "there is one kind of network; leave the driver out, or use overlay or";
+                let rule = "omit the driver, or use overlay or";
                 Err(format!("{other:?} is not supported: {rule} bridge"))
             }
         });
@@ -118,7 +119,7 @@ pub(super) fn read<'a>(
     read.collect()
 }
 
-/// One entry under `config:`.
+/// An `ipam.config` entry.
 struct Range {
     place: Place,
     subnet: Option<(Place, String)>,
@@ -142,15 +143,15 @@ impl Range {
     }
 }
 
-/// One range for IPv4 and one for IPv6, as Docker has it.
+/// Converts `ipam:`, allowing one IPv4 and one IPv6 subnet, as in Docker.
 fn ipam(section: &mut Section<'_>, spec: &mut NetworkSpec, log: &mut Log) {
     let path = section.at("ipam");
     let Some(mut ipam) = section.part("ipam") else { return };
     ipam.parsed("driver", log, |driver| match driver {
         "default" | "" => Ok(()),
-        other => Err(format!("{other:?} is no way to give addresses; leave it out")),
+        other => Err(format!("unsupported IPAM driver {other:?}; remove it to use the default")),
     });
-    ipam.refuse("options", "the one way to give addresses has none; leave them out", log);
+    ipam.refuse("options", "the default IPAM driver has no options; remove them", log);
     let path = format!("{path}.config");
     let entries = ipam.items("config");
     ipam.finish(log);
@@ -162,7 +163,7 @@ fn ipam(section: &mut Section<'_>, spec: &mut NetworkSpec, log: &mut Log) {
             false => (&mut first, "IPv4"),
         };
         if own.is_some() {
-            log.error(range.place, format!("{path}: a network has one {family} range"));
+            log.error(range.place, format!("{path}: a network can have only one {family} range"));
             continue;
         }
         *own = Some(range);
@@ -179,7 +180,7 @@ fn ipam(section: &mut Section<'_>, spec: &mut NetworkSpec, log: &mut Log) {
 
 fn ipv6(path: &str, range: Range, spec: &mut NetworkSpec, log: &mut Log) {
     if !spec.enable_ipv6 {
-        // Docker passes over it.
+        // Docker also ignores it.
         log.warn(range.place, format!("{path}: has no effect without enable_ipv6: true"));
         return;
     }

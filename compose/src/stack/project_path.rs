@@ -1,4 +1,5 @@
-//! Bind mounts of the project's own files: of all nodes at most one has them, where the compose file is.
+//! Finds bind mounts of project files. These files exist only on the machine that has the compose
+//! file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -9,22 +10,22 @@ use crate::Project;
 use crate::diagnostic::{Diagnostic, Log};
 use crate::tree::{Node, Origin};
 
-/// A file or folder that a service mounts and that stands beside the compose file. Who has files looks what it
-/// is, and finds a way for it.
+/// A bind-mounted project file or directory. The caller must inspect it and make it available to
+/// the service's tasks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProjectPath {
-    /// Which of the spec's services, from 0.
+    /// Index into the stack spec's services.
     pub service: usize,
-    /// The target of its mount.
+    /// Mount target in the container.
     pub target: String,
-    /// Absolute.
+    /// Absolute source path.
     pub path: String,
-    /// Where the compose file names it.
+    /// Location of the mount source in the compose file.
     place: Diagnostic,
 }
 
 impl ProjectPath {
-    /// What is to be said of it, shown where the compose file names it.
+    /// Creates a diagnostic that points at the mount source.
     #[must_use]
     pub fn diagnostic(&self, rule: impl Display) -> Diagnostic {
         let message = format!("{}: {rule}", self.place.message);
@@ -41,7 +42,8 @@ pub(crate) fn written(project: &Project) -> Vec<(String, String)> {
         let options = project.root.get("volumes")?.get(source)?.get("driver_opts")?;
         let mut flags = options.text_of("o").unwrap_or_default().split(',');
         let upper = flags.find_map(|flag| flag.trim().strip_prefix("upperdir="));
-        // However it says that it is bound: a device that is not is no folder.
+        // Bind options have several spellings, so include every device. One that is not a bind
+        // source matches no directory.
         upper.or(options.text_of("device")).map(str::to_owned)
     };
     let with_part = |mount: &Node| {
@@ -85,7 +87,7 @@ pub(super) fn read(project: &Project, services: &[StackService], log: &Log) -> V
     paths
 }
 
-/// What services mount of it because others do (`volumes_from`).
+/// Returns the project mounts that services inherit through `volumes_from`.
 fn taken_over(paths: &[ProjectPath], services: &[StackService]) -> Vec<ProjectPath> {
     let by_path: BTreeMap<&str, &ProjectPath> =
         paths.iter().map(|path| (path.path.as_str(), path)).collect();

@@ -1,4 +1,4 @@
-//! `secrets:` and `configs:` at the top level.
+//! Converts the top-level `secrets:` and `configs:` sections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -11,21 +11,21 @@ use crate::load::Environment;
 use crate::mapping_reader::Section;
 use crate::tree::{Key, Node, weight_of};
 
-/// A file with the data of a secret or config. Who has files reads it.
+/// A file that holds the data of a secret or config. The caller must read it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PayloadFile {
-    /// Which of the spec's payloads, from 0.
+    /// Index into the stack spec's payloads.
     pub payload: usize,
-    /// Absolute.
+    /// Absolute path of the file.
     pub path: String,
-    /// So many bytes it may have.
+    /// Maximum file size in bytes.
     pub limit: usize,
-    /// Where the compose file names it.
+    /// Location of the `file:` attribute.
     place: Diagnostic,
 }
 
 impl PayloadFile {
-    /// What is wrong with it, shown where the compose file names it.
+    /// Creates a diagnostic that points at the `file:` attribute.
     #[must_use]
     pub fn diagnostic(&self, rule: impl Display) -> Diagnostic {
         let message = format!("{}: {rule}", self.place.message);
@@ -33,7 +33,7 @@ impl PayloadFile {
     }
 }
 
-/// A secret or config of the file, be it used or not.
+/// A declared secret or config, which may be unused.
 pub(super) struct Declared {
     payload: StackPayload,
     file: Option<PayloadFile>,
@@ -48,9 +48,9 @@ pub(super) fn read<'a>(
     let read = payloads.filter_map(|(key, node)| {
         let path = format!("{kind}s.{}", key.name);
         node.as_map()?;
-        // The name is a file's, unless the service says otherwise.
+        // The key is the default file name in the container.
         if matches!(key.name.as_str(), "." | "..") {
-            log.error(key.place, format!("{path}: is no name of a file"));
+            log.error(key.place, format!("{path}: is not a valid file name"));
             return None;
         }
         let environment = project.environments.of(node);
@@ -59,7 +59,7 @@ pub(super) fn read<'a>(
     read.collect()
 }
 
-/// Full names by keys.
+/// Maps compose keys to cluster-wide names.
 pub(super) fn names(declared: &[Declared]) -> BTreeMap<String, String> {
     let payloads = declared.iter().map(|declared| &declared.payload);
     payloads
@@ -70,7 +70,7 @@ pub(super) fn names(declared: &[Declared]) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Those that services use and those made elsewhere, and the files with their data.
+/// Returns the secrets and configs that are used or external, with the files that hold their data.
 pub(super) fn kept(
     declared: impl Iterator<Item = Declared>,
     services: &[StackService],
@@ -92,7 +92,7 @@ pub(super) fn kept(
     (payloads, files)
 }
 
-/// In bytes, as in Swarm.
+/// Returns the maximum size in bytes of a secret or config, as in Swarm.
 fn limit(kind: PayloadKind) -> usize {
     match kind {
         PayloadKind::Secret => 512_000,
@@ -100,17 +100,18 @@ fn limit(kind: PayloadKind) -> usize {
     }
 }
 
-/// One that was made elsewhere is as it was made; another one needs data.
+/// Checks that a secret or config is either external without creation options, or has a data
+/// source.
 fn check(kind: PayloadKind, section: &Section<'_>, external: Option<bool>, log: &mut Log) {
     const SOURCES: [&str; 4] = ["file", "environment", "content", "driver"];
-    // Where nothing is said of it, the project has been refused before.
+    // If `external` is absent, project validation has already reported the missing source.
     if external == Some(false) && !SOURCES.into_iter().any(|key| section.has(key)) {
         let path = section.path();
         log.error(section.place(), format!("{path}: has no data, and is not external"));
     }
     for key in SOURCES.into_iter().chain(["labels", "template_driver"]) {
         if let (Some(true), Some(place)) = (external, section.place_of(key)) {
-            let rule = format!("an external {kind} has its own; leave it out");
+            let rule = format!("cannot be set on an external {kind}; remove it");
             log.error(place, format!("{}: {rule}", section.at(key)));
         }
     }
@@ -133,14 +134,14 @@ fn declared(
     spec.set_kind(kind);
     let driver = section.parsed("template_driver", log, |text| match text {
         "golang" => Ok(()),
-        other => Err(format!("{other:?} is no template driver; want golang")),
+        other => Err(format!("unknown template driver {other:?}: expected golang")),
     });
     spec.is_template = driver.is_some();
-    let why = "the cluster keeps the data itself; give them by file or environment, or make it with ctl \
-               and declare it external";
+    let why = "drivers are not supported; use file or environment, or create the secret with ctl and \
+         declare it external";
     ["driver", "driver_opts"].into_iter().for_each(|key| section.refuse(key, why, log));
     let data = data(environment, kind, &mut section, log);
-    // Many can be of one variable.
+    // Many entries can copy the same variable.
     let data = data.filter(|data| log.admit(section.place(), weight_of(data.len())).is_some());
     let data = data.unwrap_or_default();
     let place = section.place_of("file").map(|place| log.diagnostic(place, section.at("file")));
@@ -157,7 +158,7 @@ fn declared(
     Declared { payload, file }
 }
 
-/// What is in the compose file itself or in the caller's environment.
+/// Returns the data from `environment:` or `content:`, if either is set.
 fn data(
     environment: &Environment,
     kind: PayloadKind,
@@ -166,7 +167,7 @@ fn data(
 ) -> Option<Vec<u8>> {
     let limited = |text: &str| match (text.len(), limit(kind)) {
         (size, limit) if size > limit => {
-            Err(format!("it has {size} bytes; a {kind} has {limit} at the most"))
+            Err(format!("the data is {size} bytes; the maximum for a {kind} is {limit}"))
         }
         _ => Ok(text.as_bytes().to_vec()),
     };
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_large_is_refused() {
+    fn rejects_oversized_data() {
         for (kind, source, limit) in [
             ("secrets", "environment: VALUE", 512_000),
             ("configs", "environment: VALUE", 1_024_000),
@@ -209,12 +210,12 @@ mod tests {
             let loaded = read(kind, source, &"a".repeat(limit)).unwrap();
             assert_eq!(loaded.spec.payloads[0].data.len(), limit, "{source}");
             let error = read(kind, source, &"a".repeat(limit + 1)).unwrap_err();
-            assert!(error.contains(&format!("it has {} bytes", limit + 1)), "{error}");
+            assert!(error.contains(&format!("the data is {} bytes", limit + 1)), "{error}");
         }
     }
 
     #[test]
-    fn a_file_is_refused_where_it_is_named() {
+    fn file_error_points_at_file_attribute() {
         let loaded = read("secrets", "file: ./data", "").unwrap();
         let shown = loaded.files[0].diagnostic("no such file").to_string();
         let expected = "compose.yml:2:24: secrets.data.file: no such file\n 2 | secrets: ";

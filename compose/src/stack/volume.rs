@@ -1,4 +1,4 @@
-//! `volumes:` at the top level.
+//! Converts the top-level `volumes:` section.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,8 @@ use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
 use crate::tree::{Key, Node};
 
-/// Each with whether tasks may leave it behind (`x-shoal-movable`), or find it on every node.
+/// Returns each volume and whether its tasks may move to another node, which is true for
+/// `x-shoal-movable`, shared storage and tmpfs.
 pub(super) fn read<'a>(
     volumes: impl Iterator<Item = (&'a Key, &'a Node)>,
     log: &mut Log,
@@ -19,7 +20,8 @@ pub(super) fn read<'a>(
         section.parsed("driver", log, |driver| match driver {
             "local" | "default" => Ok(()),
             other => Err(format!(
-                "there is no driver {other:?}; local mounts nfs, cifs and the like by its driver_opts"
+                "unsupported volume driver {other:?}; use the local driver with driver_opts for \
+                 nfs, cifs and other filesystems"
             )),
         });
         let external = section.flag("external").unwrap_or(false);
@@ -38,7 +40,7 @@ pub(super) fn read<'a>(
     read.collect()
 }
 
-/// `driver_opts:`, and where the files are then.
+/// Converts `driver_opts:` and returns the options with the kind of storage they select.
 fn options<M: FromIterator<(String, String)>>(
     section: &mut Section<'_>,
     log: &mut Log,

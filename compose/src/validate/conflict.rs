@@ -1,4 +1,4 @@
-//! What a service can't say together.
+//! Detects conflicting or incomplete service attributes.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ pub(super) fn build(checker: &Checker<'_>, at: &str, service: &Node, log: &mut L
     let at = format!("{at}.build");
     let file = build.text_of("dockerfile").filter(|name| !name.is_empty());
     if let (Some(inline), Some(_)) = (build.get("dockerfile_inline"), file) {
-        log.error(inline.place, format!("{at}.dockerfile_inline: goes with no dockerfile"));
+        log.error(inline.place, format!("{at}.dockerfile_inline: cannot be combined with dockerfile"));
     }
     for key in build.get("ssh").map(Node::as_list).unwrap_or_default() {
         if let Some(name) = key.as_text().filter(|name| !name.contains(": ") && *name != "default")
@@ -37,7 +37,7 @@ pub(super) fn build(checker: &Checker<'_>, at: &str, service: &Node, log: &mut L
         && !platforms.is_empty()
         && !platforms.iter().any(|own| own.as_text() == Some(platform))
     {
-        log.error(build.place, format!("{at}.platforms: lacks the service's own one, {platform}"));
+        log.error(build.place, format!("{at}.platforms: must include the service's platform, {platform}"));
     }
     let contexts = build.get("additional_contexts").and_then(Node::as_map).into_iter().flatten();
     for (_, context) in contexts {
@@ -46,7 +46,7 @@ pub(super) fn build(checker: &Checker<'_>, at: &str, service: &Node, log: &mut L
         if let Some(other) = other
             && services.and_then(|all| all.get(other)).and_then(|it| it.get("build")).is_none()
         {
-            let rule = format!("{other:?} is no service with a build");
+            let rule = format!("{other:?} is not a service with a build section");
             log.error(context.place, format!("{at}.additional_contexts: {rule}"));
         }
     }
@@ -57,12 +57,12 @@ pub(super) fn network_mode(_: &Checker<'_>, at: &str, service: &Node, log: &mut 
     if let Some(mode) = service.get("network_mode")
         && networks.is_some_and(|networks| !networks.is_empty())
     {
-        let rule = "goes with no networks; leave one of the two out";
+        let rule = "cannot be combined with networks; remove one of them";
         log.error(mode.place, format!("{at}.network_mode: {rule}"));
     }
 }
 
-/// Attributes of old files, and where `deploy` has the same.
+/// Legacy service attributes and the paths of their equivalents under `deploy`.
 const AMOUNTS: [(&str, &[&str]); 5] = [
     ("scale", &["replicas"]),
     ("cpus", &["resources", "limits", "cpus"]),
@@ -76,14 +76,14 @@ pub(super) fn amounts(_: &Checker<'_>, at: &str, service: &Node, log: &mut Log) 
         let deploy = service.get("deploy");
         let other = way.iter().fold(deploy, |node, name| node.and_then(|node| node.get(name)));
         let (Some(own), Some(other)) = (service.get(name), other) else { continue };
-        // A limit of 0 is none, and `scale: 0` is no container.
+        // A limit of 0 means unset, but `scale: 0` means zero containers.
         let number = |node: &Node| {
             let number = node.as_text().and_then(|text| text.parse::<f64>().ok());
             number.filter(|number| *number != 0.0 || name == "scale")
         };
         if number(own).zip(number(other)).is_some_and(|(own, other)| own != other) {
             let way = way.join(".");
-            let rule = format!("deploy.{way} says something else; leave one of the two out");
+            let rule = format!("conflicts with deploy.{way}; remove one of them");
             log.error(own.place, format!("{at}.{name}: {rule}"));
         }
     }
@@ -95,12 +95,13 @@ pub(super) fn container_name(_: &Checker<'_>, at: &str, service: &Node, log: &mu
     let count = service.text_of("scale").or(replicas).and_then(|text| text.parse::<i64>().ok());
     if count.is_some_and(|count| count > 1) {
         let rule =
-            "several containers can't have one name; leave it out, they are SERVICE.1 and on";
+            "cannot be set with multiple replicas; remove it to use the names SERVICE.1, \
+             SERVICE.2, etc.";
         log.error(name.place, format!("{at}.container_name: {rule}"));
     }
 }
 
-/// Two mounts at one path.
+/// Reports duplicate mount targets and negative tmpfs sizes.
 pub(super) fn mounts(_: &Checker<'_>, at: &str, service: &Node, log: &mut Log) {
     let mut seen: BTreeMap<&str, &str> = BTreeMap::new();
     for name in ["tmpfs", "volumes"] {
@@ -109,12 +110,12 @@ pub(super) fn mounts(_: &Checker<'_>, at: &str, service: &Node, log: &mut Log) {
             if let Some(size) =
                 size.filter(|size| size.as_text().is_some_and(|it| it.starts_with('-')))
             {
-                log.error(size.place, format!("{at}.volumes.tmpfs.size: want 0 or more"));
+                log.error(size.place, format!("{at}.volumes.tmpfs.size: must not be negative"));
             }
             let text = mount.as_text().map(|text| text.split(':').next().unwrap_or(text));
             let Some(target) = text.or_else(|| mount.text_of("target")) else { continue };
             if let Some(other) = seen.insert(target, name) {
-                let rule = format!("{target:?} is there already, by {other}");
+                let rule = format!("duplicate mount target {target:?}, already used in {other}");
                 log.error(mount.place, format!("{at}.{name}: {rule}"));
             }
         }
@@ -136,12 +137,12 @@ pub(super) fn health_test(_: &Checker<'_>, at: &str, service: &Node, log: &mut L
     let Some(test) = service.get("healthcheck").and_then(|check| check.get("test")) else { return };
     let words: Vec<&str> = test.as_list().iter().filter_map(Node::as_text).collect();
     if !matches!(words[..], [] | ["CMD" | "CMD-SHELL" | "NONE", ..]) {
-        let rule = "want [\"CMD\", COMMAND…], [\"CMD-SHELL\", LINE], [\"NONE\"] or a line";
+        let rule = "expected [\"CMD\", COMMAND…], [\"CMD-SHELL\", LINE], [\"NONE\"] or a string";
         log.error(test.place, format!("{at}.healthcheck.test: {rule}"));
     }
 }
 
-/// Devices that are asked for by what they can.
+/// Validates device requests in `gpus` and `deploy.resources.reservations.devices`.
 pub(super) fn devices(_: &Checker<'_>, at: &str, service: &Node, log: &mut Log) {
     let way = ["deploy", "resources", "reservations", "devices"];
     let reserved = way.iter().try_fold(service, |node, name| node.get(name));
@@ -151,11 +152,11 @@ pub(super) fn devices(_: &Checker<'_>, at: &str, service: &Node, log: &mut Log) 
     ] {
         for device in devices.map(Node::as_list).unwrap_or_default() {
             if needs && device.get("capabilities").is_none() {
-                let rule = "is missing; want what the device can, as in [gpu]";
+                let rule = "is missing; expected a list of device capabilities, such as [gpu]";
                 log.error(device.place, format!("{at}.capabilities: {rule}"));
             }
             if let (Some(count), Some(_)) = (device.get("count"), device.get("device_ids")) {
-                let rule = "goes with no device_ids; leave one of the two out";
+                let rule = "cannot be combined with device_ids; remove one of them";
                 log.error(count.place, format!("{at}.count: {rule}"));
             }
         }
@@ -167,7 +168,7 @@ pub(super) fn host_ip(_: &Checker<'_>, at: &str, service: &Node, log: &mut Log) 
         let Some(node) = port.get("host_ip") else { continue };
         let text = node.as_text().unwrap_or_default();
         if address(text).is_err() {
-            log.error(node.place, format!("{at}.ports.host_ip: {text:?} is not an address"));
+            log.error(node.place, format!("{at}.ports.host_ip: invalid IP address {text:?}"));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Services that depend on each other in a circle would wait for ever.
+//! Detects `depends_on` cycles, which would block startup forever.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,10 +6,10 @@ use super::Checker;
 use crate::diagnostic::Log;
 use crate::tree::Node;
 
-/// For each service, those that it waits for.
+/// Dependency graph: maps each service to the services it depends on.
 pub(crate) type Edges<'a> = BTreeMap<&'a str, Vec<&'a str>>;
 
-/// An error for each circle, at its service that comes first in the alphabet.
+/// Reports each dependency cycle at its alphabetically first service.
 pub(super) fn check(checker: &Checker<'_>, log: &mut Log) {
     let services = checker.all("services").into_iter().flatten();
     let edges: Edges<'_> = services
@@ -22,12 +22,11 @@ pub(super) fn check(checker: &Checker<'_>, log: &mut Log) {
         let (way, first) = (cycle.join(" -> "), cycle.first().copied().unwrap_or_default());
         let place = checker.all("services").and_then(|all| all.get_key_value(first));
         let place = place.map(|(key, _)| key.place).unwrap_or_default();
-        log.error(place, format!("services wait for each other: {way} -> {first}"));
+        log.error(place, format!("dependency cycle detected: {way} -> {first}"));
     }
 }
 
-/// A circle for each way back to a service that is still on the way. Each service is looked at once,
-/// however many lead to it.
+/// Returns one cycle per back edge of a depth-first search. Each service is visited once.
 pub(crate) fn cycles<'a>(edges: &Edges<'a>) -> Vec<Vec<&'a str>> {
     let next = |name: &str| edges.get(name).map(Vec::as_slice).unwrap_or_default().iter();
     let mut seen = BTreeSet::new();
@@ -70,7 +69,7 @@ mod tests {
     use super::{Edges, cycles};
 
     #[test]
-    fn a_way_back_is_found_past_dead_ends() {
+    fn finds_cycles_past_dead_ends() {
         let edges = Edges::from([
             ("b", vec!["d"]),
             ("c", vec!["b", "d", "e"]),
@@ -82,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn many_ways_to_the_same_service_are_not_all_walked() {
+    fn visits_shared_dependencies_once() {
         let names: Vec<[String; 2]> =
             (0..60).map(|layer| [format!("a{layer}"), format!("b{layer}")]).collect();
         let mut edges = Edges::new();

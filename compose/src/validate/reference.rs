@@ -1,18 +1,18 @@
-//! What a service names must be there.
+//! Checks that everything a service references is defined.
 
 use super::{Checker, unknown};
 use crate::diagnostic::Log;
 use crate::tree::{Node, Place};
 
-/// What a service can have of another one.
+/// Attributes that can share a namespace with another service.
 const NAMESPACES: [&str; 4] = ["network_mode", "ipc", "pid", "uts"];
 
-/// The service whose namespace is meant.
+/// Returns `NAME` if the attribute `namespace` is set to `service:NAME`.
 fn shared<'a>(service: &'a Node, namespace: &str) -> Option<&'a str> {
     service.text_of(namespace)?.strip_prefix("service:")
 }
 
-/// What names another service besides `depends_on`, which then follows from it; and where.
+/// Returns the name and location of the attribute that creates an implicit dependency on `other`.
 fn naming(service: &Node, other: &str) -> Option<(&'static str, Place)> {
     let is_shared = |name: &&str| shared(service, name) == Some(other);
     let namespace = NAMESPACES.into_iter().find(is_shared);
@@ -25,14 +25,14 @@ fn naming(service: &Node, other: &str) -> Option<(&'static str, Place)> {
     namespace.or_else(|| listed("links")).or_else(|| listed("volumes_from"))
 }
 
-/// An error for a service that is not there, or not without its profile.
+/// Reports a reference to a service that is undefined or whose profiles are inactive.
 fn absent(checker: &Checker<'_>, place: Place, at: &str, name: &str, log: &mut Log) {
     let Some(other) = checker.inactive.get(name) else {
         return unknown(log, place, at, ("service", name), checker.names("services"), "");
     };
     let profiles = other.get("profiles").map(Node::as_list).unwrap_or_default().iter();
     let profiles: Vec<&str> = profiles.filter_map(Node::as_text).collect();
-    let rule = format!("is only there with --profile {}", profiles.join(" or "));
+    let rule = format!("is disabled; enable it with --profile {}", profiles.join(" or "));
     log.error(place, format!("{at}: {name:?} {rule}"));
 }
 
@@ -46,7 +46,7 @@ pub(super) fn dependencies(checker: &Checker<'_>, at: &str, service: &Node, log:
     }
 }
 
-/// Networks and the like of another service.
+/// Checks `service:NAME` references in `network_mode`, `ipc`, `pid` and `uts`.
 pub(super) fn namespace(checker: &Checker<'_>, at: &str, service: &Node, log: &mut Log) {
     for name in NAMESPACES {
         let (Some(node), Some(other)) = (service.get(name), shared(service, name)) else {
@@ -83,7 +83,7 @@ pub(super) fn volumes(checker: &Checker<'_>, at: &str, service: &Node, log: &mut
     }
 }
 
-/// Secrets and configs, also of the build.
+/// Checks references to secrets and configs, including build secrets.
 pub(super) fn payloads(checker: &Checker<'_>, at: &str, service: &Node, log: &mut Log) {
     let build = service.get("build");
     let build_at = format!("{at}.build");

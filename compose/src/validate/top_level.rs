@@ -1,11 +1,11 @@
-//! Volumes, secrets and configs: one source each, and nothing more for a volume that was made
-//! elsewhere.
+//! Validates top-level resources. A secret or config needs exactly one source, and an external
+//! volume accepts no creation options.
 
 use super::Checker;
 use crate::diagnostic::Log;
 use crate::tree::{Node, Value};
 
-/// Where the data of a secret or config can be.
+/// Attributes that supply the data of a secret or config.
 const SOURCES: [&str; 3] = ["file", "environment", "content"];
 
 pub(super) fn check(checker: &Checker<'_>, log: &mut Log) {
@@ -31,7 +31,7 @@ fn external(at: &str, volume: &Node, log: &mut Log) {
         let name = key.name.as_str();
         let is_own = name.starts_with("x-") || matches!(name, "external" | "name");
         if !is_own && !matches!(node.value, Value::Null | Value::Wrong) {
-            let rule = "an external volume has its own; leave it out";
+            let rule = "cannot be set on an external volume; remove it";
             log.error(node.place, format!("{at}.{name}: {rule}"));
         }
     }
@@ -41,13 +41,13 @@ fn source(at: &str, payload: &Node, all: &str, log: &mut Log) {
     let sources: Vec<&str> =
         SOURCES.into_iter().filter(|name| payload.get(name).is_some()).collect();
     match sources[..] {
-        // A driver has them, or somebody else.
+        // A driver supplies the data, or the resource is external.
         [] if payload.get("driver").or(payload.get("external")).is_some() => {}
-        [] => log.error(payload.place, format!("{at}: has no data; want {all}")),
+        [] => log.error(payload.place, format!("{at}: no source specified; expected {all}")),
         [_] => {}
         _ => {
             let several = sources.join(" and ");
-            log.error(payload.place, format!("{at}: has {several}; want one of them"));
+            log.error(payload.place, format!("{at}: {several} are mutually exclusive; set only one"));
         }
     }
 }

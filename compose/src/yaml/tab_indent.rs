@@ -1,11 +1,12 @@
-//! Tabs before what stands in brackets. Compose's own parser takes them there; the one here wants spaces, as it does
-//! where the indentation tells what belongs together.
+//! Allows tab indentation inside flow collections (`[…]` and `{…}`). Docker Compose accepts it, but
+//! our YAML parser requires spaces.
 
 use std::borrow::Cow;
 
 use granit_parser::{Scanner, StrInput, TokenType};
 
-/// The text with spaces for such tabs. One is a byte and a column for the other, so that all places stay.
+/// Replaces each indentation tab inside a flow collection with one space, which preserves source
+/// locations.
 pub(super) fn replace(text: &str) -> Cow<'_, str> {
     if !text.split_inclusive('\n').any(|line| indent(line).contains('\t')) {
         return Cow::Borrowed(text);
@@ -16,9 +17,9 @@ pub(super) fn replace(text: &str) -> Cow<'_, str> {
     });
     let spaced: String = lines.collect();
     let mut out = String::with_capacity(text.len());
-    // From the first bracket that is open.
+    // `start` is the offset of the outermost open bracket.
     let (mut depth, mut start) = (0_usize, 0);
-    // Where brackets are is the same in both, up to what is wrong in either.
+    // Brackets have the same offsets in both strings, up to the first syntax error.
     for token in Scanner::new(StrInput::new(&spaced)).map_while(Result::ok) {
         match token.token_type() {
             TokenType::FlowSequenceStart | TokenType::FlowMappingStart => {
@@ -53,7 +54,7 @@ mod tests {
     use super::replace;
 
     #[test]
-    fn tabs_stay_where_they_are_not_in_brackets() {
+    fn keeps_tabs_outside_flow_collections() {
         for (text, expected) in [
             ("a: [\n\t1,\n\t\t2\n\t]\nb: |\n  \tc\n", "a: [\n 1,\n  2\n ]\nb: |\n  \tc\n"),
             ("{\n\t\"a\": [\n\t1]\n}\n", "{\n \"a\": [\n 1]\n}\n"),

@@ -1,14 +1,14 @@
-//! The files of the corpus, which lie in one archive.
+//! Reads the test corpus from its archive.
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-/// Where the archive's files seem to be.
+/// Virtual directory that contains the corpus files.
 pub(crate) const ROOT: &str = "/srv/corpus";
 
-/// By their absolute paths.
+/// File contents by absolute path.
 pub(crate) type Files = BTreeMap<String, Vec<u8>>;
 
 pub(crate) fn files() -> Files {

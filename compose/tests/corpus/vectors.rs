@@ -1,4 +1,4 @@
-//! Small grammars: what the reference makes of one text.
+//! Test vectors for short syntaxes, with the reference implementation's result for each input.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +7,13 @@ use shoal_compose::{LoadOptions, SourceFile, dotenv, load};
 
 use crate::archive::{Files, ROOT, files};
 
-/// Vectors that are read in another way on purpose, by their inputs.
+/// Inputs that intentionally differ from the reference, grouped by reason.
 const DIFFERENCES: &[(&str, &[&str])] = &[
-    ("a default may have several lines", &["interpolation ${NOPE:-l1\nl2}"]),
-    ("a name alone at the end of a file is as anywhere", &["dotenv X"]),
-    ("there is no port 0", &["ports 0"]),
+    ("a default value may span several lines", &["interpolation ${NOPE:-l1\nl2}"]),
+    ("a bare name on the last line is treated as on any other line", &["dotenv X"]),
+    ("port 0 is invalid", &["ports 0"]),
     (
-        "a volume may have a name of one letter; only what a backslash follows is a drive",
+        "one-letter volume names are allowed; a drive letter must be followed by a backslash",
         &[
             "volumes d:",
             "volumes c:\\windows\\:d:",
@@ -29,7 +29,7 @@ const DIFFERENCES: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "an option that nobody knows is refused",
+        "unknown options are rejected",
         &[
             "volumes c:\\windows:d:\\s p a c e:RW",
             "volumes c:\\:d:\\:xyzzy",
@@ -38,7 +38,7 @@ const DIFFERENCES: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "variables are replaced before: there is no colon in braces any more",
+        "interpolation runs first, so colons inside braces never reach the parser",
         &[
             "volumes /tmp:/tmp/${BUG_HERE:-DEFAULT}/path",
             "volumes /tmp:/tmp/${VAR:-default/path/value}/file",
@@ -51,9 +51,9 @@ const DIFFERENCES: &[(&str, &[&str])] = &[
             "volumes /tmp:/${VAR:-default}/path",
         ],
     ),
-    ("a volume that can't be declared is not there", &["volumes a/b:/x", "volumes ${HOME}/x:/y"]),
+    ("volume names that cannot be declared are rejected", &["volumes a/b:/x", "volumes ${HOME}/x:/y"]),
     (
-        "no time is below 0, and spaces do no harm",
+        "durations are unsigned, and surrounding spaces are ignored",
         &[
             "stop_grace_period -1s",
             "stop_grace_period +1s",
@@ -62,7 +62,7 @@ const DIFFERENCES: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "sizes are digits and a unit, and do not wrap around",
+        "sizes consist of digits and a unit, and must not overflow",
         &[
             "mem_limit 1e3",
             "mem_limit 1_000",
@@ -79,7 +79,8 @@ fn vectors(files: &Files, name: &str) -> Vec<Value> {
     all["vectors"].as_array().unwrap().clone()
 }
 
-/// What becomes of an attribute of a service; none when it is refused.
+/// Loads a service with one attribute and returns its normalized value, or `None` if it is
+/// rejected.
 fn attribute(name: &str, value: &Value, environment: &BTreeMap<String, String>) -> Option<Value> {
     let source = value[0].as_str().map(|text| text.split(':').next().unwrap_or(text));
     let is_name = |text: &&str| text.chars().all(|c| c.is_alphanumeric() || "._-".contains(c));
@@ -101,7 +102,7 @@ fn attribute(name: &str, value: &Value, environment: &BTreeMap<String, String>) 
     Some(project["services"]["it"][name].clone())
 }
 
-/// In a value of a file, where a dollar is two.
+/// Escapes `$` as `$$` in a string value.
 fn escaped(value: &Value) -> Value {
     match value {
         Value::String(text) => Value::String(text.replace('$', "$$")),
@@ -109,13 +110,13 @@ fn escaped(value: &Value) -> Value {
     }
 }
 
-/// Nothing where there is none.
+/// Returns null if `is_empty`, otherwise `value`.
 fn or_null(value: Value, is_empty: bool) -> Value {
     if is_empty { Value::Null } else { value }
 }
 
 #[test]
-fn each_text_means_what_it_does_in_compose() {
+fn vectors_match_reference() {
     let files = files();
     let none = BTreeMap::from([("HOME".to_owned(), "/root".to_owned())]);
     let mut failures = Vec::new();
@@ -154,7 +155,7 @@ fn each_text_means_what_it_does_in_compose() {
         let text = one["source_text"].as_str().unwrap();
         let done = dotenv::parse(text, &mut read, &|name| outside.get(name).cloned());
         let expected = one.get("result").cloned().map(|mut all| {
-            // A name alone at the end of a file has an empty name there.
+            // The reference stores a bare name on the last line under an empty key.
             all.as_object_mut().unwrap().remove("");
             all
         });
@@ -176,7 +177,7 @@ fn each_text_means_what_it_does_in_compose() {
             match name {
                 "volumes" => {
                     found = found.map(|all| all[0].clone());
-                    // The vectors have paths as they are written.
+                    // Bind sources in the vectors are not resolved, so they cannot be compared.
                     for mount in [&mut found, &mut expected].into_iter().flatten() {
                         if mount["type"] == "bind" {
                             mount.as_object_mut().unwrap().remove("source");

@@ -1,4 +1,4 @@
-//! `--all-nodes`: the same on each node, one after the other.
+//! Implements `--all-nodes`, which runs a command on each node in sequence.
 
 use std::process::ExitCode;
 
@@ -7,7 +7,8 @@ use shoal_proto::v1::{ListNodesRequest, NodeState};
 use crate::client::Client;
 use crate::ui::output;
 
-/// Does something once, or on each node that is ready. One that fails does not keep the others.
+/// Runs `work` locally, or on every ready node if `is_all` is set. A failure on one node does not
+/// stop the others.
 pub(crate) async fn each(
     client: &mut Client,
     is_all: bool,
@@ -21,11 +22,11 @@ pub(crate) async fn each(
     for node in nodes {
         let name = node.spec.unwrap_or_default().name;
         if node.status.unwrap_or_default().state() != NodeState::Ready {
-            output::note(format!("{name}: left out, as it is not ready"));
+            output::note(format!("{name}: skipped because the node is not ready"));
             code = ExitCode::FAILURE;
             continue;
         }
-        // Beside the result, which programs may read.
+        // Use stderr so that stdout stays machine-readable.
         output::note(format!("{name}:"));
         let done = match client.at(&node.id).await {
             Ok(mut there) => work(&mut there).await,

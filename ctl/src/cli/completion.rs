@@ -1,5 +1,5 @@
-//! What a shell offers when somebody presses tab: commands, options, and the names of what there is. The shells ask
-//! `ctl complete` with the words so far; its scripts are the same for all versions.
+//! Shell completion of commands, options and object names. The shell scripts call `ctl complete`
+//! with the current words, so they do not depend on the version.
 
 mod scripts;
 
@@ -16,35 +16,36 @@ use crate::command::Cli;
 use crate::ui::output;
 pub(crate) use scripts::Completion;
 
-/// Somebody waits with a hand on the keyboard.
+/// Timeout for fetching names from the agent. It is short because completion is interactive.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// What a container may be on: a network, or what a node has itself.
+/// Completion kind for network names plus `bridge`, `host` and `none`.
 const MODE: &str = "NETWORK MODE";
-/// A path in a container begins so, and goes on behind the colon.
+/// Completion kind for the `CONTAINER:` prefix of a container path.
 const PATH: &str = "CONTAINER:";
-/// A service, and behind the equals sign a number.
+/// Completion kind for the `SERVICE=` prefix of a replica count.
 const SCALED: &str = "SERVICE=";
 
-/// Print what the last word may become.
+/// Print completions for the last word.
 #[derive(Debug, Args)]
 pub(crate) struct Complete {
-    /// The words behind "ctl"; the last is not finished, and may be empty
+    /// Words after "ctl"; the last one is being completed and may be empty
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     words: Vec<String>,
 }
 
-/// What a word may be.
+/// The source of completions for a word.
 #[derive(Debug, PartialEq, Eq)]
 enum Wanted {
     Words(Vec<String>),
-    /// Names of things of a kind, as the usage calls it: `CONTAINER`; or [`MODE`], or [`PATH`].
+    /// Names of objects of one kind: a usage placeholder such as `CONTAINER`, or [`MODE`] or
+    /// [`PATH`].
     Names(String),
-    /// The shell's own business.
+    /// File names, which the shell completes.
     Files,
 }
 
 impl Complete {
-    /// Prints them, one a line; nothing where the shell's files will do.
+    /// Prints one completion per line, or nothing if the shell should complete file names.
     pub(crate) async fn run(&self, host: &str) -> anyhow::Result<()> {
         let last = self.words.last().map(String::as_str).unwrap_or_default();
         let (typed, option) = apart(&self.words);
@@ -68,13 +69,14 @@ impl Complete {
     }
 }
 
-/// Whether it is one word to every shell, and no option. Bash puts it on the line as it is, and a node says its own name.
+/// Returns whether `name` is safe to insert into a command line. Bash does not quote completions,
+/// and nodes choose their own names.
 fn is_plain(name: &str) -> bool {
     !name.starts_with('-')
         && name.chars().all(|one| one.is_alphanumeric() || "_-.:/=@+".contains(one))
 }
 
-/// The words with a last one such as `--network=ne` as two, and what of it stands before the value.
+/// Splits a final `--option=value` into two words. Also returns the `--option=` prefix, if any.
 fn apart(words: &[String]) -> (Vec<String>, String) {
     let last = words.last().filter(|last| last.starts_with("--"));
     match last.and_then(|last| last.split_once('=')) {
@@ -91,7 +93,7 @@ fn takes_value(arg: &Arg) -> bool {
     arg.get_action().takes_values() && values > 0
 }
 
-/// The option that a word is, when its value is the next word.
+/// Returns the option that `word` names if its value is the next word.
 fn awaiting<'c>(root: &'c Command, command: &'c Command, word: &str) -> Option<&'c Arg> {
     let own = command.get_arguments().chain(root.get_arguments());
     let own: Vec<&Arg> = own.filter(|arg| !arg.is_positional()).collect();
@@ -99,7 +101,7 @@ fn awaiting<'c>(root: &'c Command, command: &'c Command, word: &str) -> Option<&
     let found = match word.strip_prefix("--") {
         Some(long) => own
             .find(|arg| arg.get_long_and_visible_aliases().is_some_and(|all| all.contains(&long))),
-        // The first letter that takes a value has the rest of the word for it, if there is one.
+        // The first short option that takes a value consumes the rest of the word, if any.
         None => {
             let of = |letter| own.clone().find(|arg| arg.get_short() == Some(letter));
             let mut letters = word.chars().skip(1);
@@ -128,7 +130,7 @@ fn wanted(root: &Command, words: &[String]) -> Wanted {
         }
     }
     if let Some(option) = option {
-        // What is new has a name of its own.
+        // `--name` needs a new name, so do not offer existing ones.
         let long = option.get_long().unwrap_or_default();
         return if long == "name" { Wanted::Files } else { value(option, long) };
     }
@@ -147,7 +149,7 @@ fn wanted(root: &Command, words: &[String]) -> Wanted {
     let Some(arg) = positional.nth(positionals).or_else(|| command.get_positionals().last()) else {
         return Wanted::Files;
     };
-    // A name that there is already is none for something new; NAME is of what the command is about.
+    // Do not offer existing names to `create`. Elsewhere, NAME means the command's own object type.
     let about = path.first().copied().unwrap_or_default();
     match (
         path.last(),
@@ -171,7 +173,7 @@ fn value(arg: &Arg, name: &str) -> Wanted {
         return Wanted::Words(possible);
     }
     let kind = name.to_uppercase();
-    // One may stand for several.
+    // Accept plural placeholders.
     let kind = kind.strip_suffix('S').unwrap_or(&kind);
     match kind {
         "FILTER" => Wanted::Words(keys(arg)),
@@ -186,7 +188,7 @@ fn value(arg: &Arg, name: &str) -> Wanted {
     }
 }
 
-/// The keys of a filter, as its help names them: `name=PATTERN, label=…`.
+/// Extracts filter keys from the option's help text, such as `name=PATTERN, label=…`.
 fn keys(arg: &Arg) -> Vec<String> {
     let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
     let words = help.split_whitespace().filter_map(|word| word.split_once('='));
@@ -195,7 +197,7 @@ fn keys(arg: &Arg) -> Vec<String> {
 
 async fn names(host: &str, kind: &str) -> anyhow::Result<Vec<String>> {
     let mut client = client::connect(host, Freshness { stale: true }).await?;
-    // A worker knows its own alone.
+    // Ignore errors: a worker can list only its local objects.
     let mut known = async |kind: &str| of_kind(&mut client, kind).await.unwrap_or_default();
     Ok(match kind {
         MODE => {
@@ -215,13 +217,13 @@ async fn names(host: &str, kind: &str) -> anyhow::Result<Vec<String>> {
     })
 }
 
-/// The names of all that there is of a kind.
+/// Lists the names of all objects of the given kind.
 pub(crate) async fn of_kind(client: &mut Client, kind: &str) -> anyhow::Result<Vec<String>> {
     Ok(match kind {
         "CONTAINER" => {
             let request = ListContainersRequest { all: true, sizes: false };
             let found = client.containers.list_containers(request).await?.into_inner().containers;
-            // Those of a service by their slots, which stay.
+            // Offer service containers by slot name, which outlives the task ID.
             let called = |name: &str, task: &str| {
                 let slot = name.strip_suffix(task).and_then(|name| name.strip_suffix('.'));
                 slot.filter(|_| !task.is_empty()).unwrap_or(name).to_owned()
@@ -274,7 +276,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_name_is_offered_that_a_shell_would_act_on() {
+    fn rejects_names_with_shell_metacharacters() {
         for name in ["web.1", "127.0.0.1:5000/a_b:1", "web:", "web=", "küche"] {
             assert!(is_plain(name), "{name}");
         }
@@ -289,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_offered_where_names_belong() {
+    fn completes_object_names() {
         for (line, kind) in [
             ("stop ", "CONTAINER"),
             ("stop a ", "CONTAINER"),
@@ -334,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_options_and_their_values_are_offered() {
+    fn completes_commands_options_and_values() {
         let words = |line: &str| match at(line) {
             Wanted::Words(words) => words.join(" "),
             other => format!("{other:?}"),

@@ -1,5 +1,5 @@
-//! What Docker's settings say of commands, unless somebody says otherwise: how listings are printed (`psFormat` and
-//! its like), the keys that detach, and what prunes leave (docs.docker.com, "docker", "Configuration files").
+//! Applies defaults from Docker's `config.json`: output formats such as `psFormat`, detach keys and
+//! prune filters (Docker docs, "docker", "Configuration files").
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -13,20 +13,20 @@ use crate::template::Template;
 use crate::ui::listing::Format;
 use crate::ui::output;
 
-/// What an option of a command has there.
+/// A `config.json` key that provides an option's default.
 struct Setting {
     name: &'static str,
-    /// As clap knows it.
+    /// The option's clap ID.
     option: &'static str,
     check: fn(&str) -> Result<(), String>,
 }
 
-/// How a listing is printed.
+/// Creates a setting for a list command's `--format`.
 fn format(name: &'static str) -> Setting {
     Setting { name, option: "format", check: |text| Format::parse(text).map(drop) }
 }
 
-/// That of a command, by its names.
+/// Returns the setting for a command path such as `network ls`.
 fn setting(path: &str) -> Option<Setting> {
     Some(match path.strip_prefix("container ").unwrap_or(path) {
         "ps" => format("psFormat"),
@@ -53,7 +53,7 @@ fn setting(path: &str) -> Option<Setting> {
     })
 }
 
-/// Where the settings are, when `--config` before the command says so.
+/// Returns the directory given by a global `--config` option.
 pub(crate) fn folder(words: &[OsString]) -> Option<PathBuf> {
     let mut words = words.iter().skip(1);
     while let Some(word) = words.next() {
@@ -71,7 +71,7 @@ pub(crate) fn folder(words: &[OsString]) -> Option<PathBuf> {
     None
 }
 
-/// The command as the user's settings have it. `words`: as typed.
+/// Applies the configured default to the command invoked by `words`.
 pub(crate) fn usual(root: Command, words: &[OsString]) -> Command {
     let path = unsupported::path(&root, words);
     let Some(setting) = setting(&path.join(" ")) else { return root };
@@ -79,13 +79,13 @@ pub(crate) fn usual(root: Command, words: &[OsString]) -> Command {
     match (setting.check)(&text) {
         Ok(()) => with(root, &path, setting.option, text.leak()),
         Err(why) => {
-            output::note(format!("warning: {} in Docker's settings: {why}", setting.name));
+            output::note(format!("warning: invalid {} in Docker's config.json: {why}", setting.name));
             root
         }
     }
 }
 
-/// `text`: clap keeps it for as long as this process runs.
+/// Sets the default of `option` on the subcommand at `path`. clap requires a `'static` value.
 fn with(command: Command, path: &[String], option: &'static str, text: &'static str) -> Command {
     if let Some((first, rest)) = path.split_first() {
         return command.mut_subcommand(first, |command| with(command, rest, option, text));
@@ -93,7 +93,7 @@ fn with(command: Command, path: &[String], option: &'static str, text: &'static 
     let has_ids = command.get_arguments().any(|arg| arg.get_id().as_str() == "quiet");
     command.mut_arg(option, |arg| {
         let arg = arg.default_value(text);
-        // Who wants ids alone gets them.
+        // `--quiet` overrides the configured format.
         match has_ids && option == "format" {
             true => arg.default_value_if("quiet", "true", Some("table")),
             false => arg,
@@ -101,8 +101,7 @@ fn with(command: Command, path: &[String], option: &'static str, text: &'static 
     })
 }
 
-/// Adds the filters that the settings have for all that prunes (`pruneFilters`), as if they had been typed. What was
-/// typed goes before them.
+/// Appends the configured `pruneFilters` to a prune command line. Explicit filters take precedence.
 pub(crate) fn add_prune_filters(root: &Command, words: &mut Vec<OsString>) {
     let path = unsupported::path(root, words);
     if path.last().is_some_and(|name| name == "prune") {
@@ -116,21 +115,23 @@ fn prune_filters(path: &str, typed: &[OsString], filters: &[String]) -> Vec<OsSt
     let is_about_time = |word: &OsString| word.to_string_lossy().contains("until=");
     let is_wanted = |filter: &&String| match filter.split_once('=') {
         Some(("until", _)) => match path.split(' ').next() {
-            // A volume is not made for a time, and of what builds leave there is one.
+            // `until` does not apply to volumes or the registry, and the build cache accepts only
+            // one.
             Some("volume" | "registry") => false,
             Some("build" | "builder") => typed.iter().all(|word| !is_about_time(word)),
             _ => true,
         },
         Some((name @ ("label" | "label!"), label)) => {
             let opposite = if name == "label" { "label!" } else { "label" };
-            // What builds leave has no labels.
+            // Build cache and registry entries have no labels.
             !path.starts_with("build")
                 && !path.starts_with("registry")
                 && !is_typed(&format!("{opposite}={label}"))
         }
         _ => false,
     };
-    // There volumes may go too, which have no age: only one that was typed is refused for them.
+    // `system prune` rejects an explicit `until` with `--volumes`, so pass configured filters
+    // through a separate option.
     let option = if path == "system prune" { "--usual-filter" } else { "--filter" };
     let wanted = filters.iter().filter(is_wanted);
     wanted.map(|filter| format!("{option}={filter}").into()).collect()
@@ -156,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_holds_until_somebody_says_otherwise() {
+    fn flags_override_configured_defaults() {
         for line in ["ctl ps", "ctl container ls -a", "ctl service list", "ctl stats"] {
             assert!(read(line, "{{.ID}}").contains("format: Lines"), "{line}");
         }
@@ -166,13 +167,13 @@ mod tests {
         assert!(read("ctl service inspect web", "{{.ID}}").contains("format: Some(Template"));
         for line in ["ctl run app", "ctl container exec web sh", "ctl attach web", "ctl start web"]
         {
-            assert!(read(line, "ctrl-e,q").contains("detach_keys: Keys([5, 113])"), "{line}");
+            assert!(read(line, "ctrl-e,q").contains("detach_keys: DetachKeys([5, 113])"), "{line}");
         }
         assert!(read("ctl run --detach-keys a app", "ctrl-e").contains("Keys([97])"));
     }
 
     #[test]
-    fn where_the_settings_are_stands_before_the_command() {
+    fn config_dir_option_must_precede_command() {
         for (line, expected) in [
             ("ctl --config x ps", Some("x")),
             ("ctl -H unix:///a -D --config=x ps", Some("x")),
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn prunes_leave_what_the_settings_say_unless_it_was_asked_for() {
+    fn adds_configured_prune_filters_unless_overridden() {
         let filters = ["until=24h", "label!=keep", "nonsense"].map(str::to_owned);
         let added = |line: &str| {
             let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();

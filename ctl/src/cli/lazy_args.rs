@@ -1,5 +1,5 @@
-//! Commands with a hundred options. To make those takes as long as all else that a short command does, so that they are
-//! made for who types one of these commands, and for help.
+//! Lazy argument definitions for commands with very many options. Building them would double the
+//! run time of a short command, so they are built only for the invoked command or for help.
 
 use std::cell::RefCell;
 use std::ffi::OsString;
@@ -7,11 +7,11 @@ use std::ffi::OsString;
 use clap::{ArgMatches, Args, Command, Error, FromArgMatches, Id};
 
 thread_local! {
-    /// What was typed, while the commands are made for it.
+    /// The command line, set while the command tree is being built for it.
     static TYPED: RefCell<Option<Vec<OsString>>> = const { RefCell::new(None) };
 }
 
-/// Makes all commands, as far as these words need them.
+/// Builds the command tree, including lazy arguments only for commands named in `words`.
 pub(crate) fn made_for(words: &[OsString], make: impl FnOnce() -> Command) -> Command {
     TYPED.set(Some(words.to_owned()));
     let made = make();
@@ -19,7 +19,7 @@ pub(crate) fn made_for(words: &[OsString], make: impl FnOnce() -> Command) -> Co
     made
 }
 
-/// What such a command is given.
+/// Arguments that are added to their command only when needed.
 #[derive(Debug)]
 pub(crate) struct Late<T>(pub(crate) Box<T>);
 
@@ -63,11 +63,11 @@ mod tests {
     use crate::command::Cli;
 
     #[test]
-    fn options_are_made_for_the_command_that_was_typed_and_for_help() {
+    fn builds_options_only_for_invoked_command_or_help() {
         let has_options = |root: Command, path: [&str; 2]| {
             let found = path.iter().try_fold(&root, |command, name| command.find_subcommand(name));
             let options = found.unwrap().get_arguments().count();
-            // Whoever calls one of them otherwise would find it without its options.
+            // A lazy command invoked by an alias would have no options.
             assert_eq!(found.unwrap().get_all_aliases().count(), 0, "{path:?}");
             options > 0
         };

@@ -1,4 +1,4 @@
-//! The manual pages, made of the commands' own definitions.
+//! Generates man pages from the command definitions.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use clap::{Args, CommandFactory as _};
 
 use crate::command::Cli;
 
-/// Write the manual pages into a folder.
+/// Write the man pages to a directory.
 #[derive(Debug, Args)]
 pub(crate) struct Manual {
     folder: PathBuf,

@@ -1,4 +1,4 @@
-//! What somebody may have meant by a name that there is not.
+//! Suggests similar names when an object is not found.
 
 use shoal_proto::StatusExt;
 use shoal_proto::text::suggest;
@@ -8,7 +8,7 @@ use tonic::Status;
 use super::completion::of_kind;
 use crate::client::Client;
 
-/// So many are offered.
+/// Maximum number of suggestions.
 pub(crate) const MOST: usize = 3;
 
 /// Returns a hint such as `did you mean shop_app?` if `status` reports a missing object.
@@ -17,7 +17,7 @@ pub(crate) async fn hint(client: &mut Client, status: &Status) -> Option<String>
     let (kind, name) = (missing.kind.as_str(), missing.name.as_str());
     let mut known = of_kind(client, &kind.to_uppercase()).await.ok()?;
     if kind == "container" {
-        // They are called by their services too.
+        // Containers can also be addressed by service name.
         let services = client.control.list_services(ListServicesRequest::default()).await;
         let services = services.map(|found| found.into_inner().services).unwrap_or_default();
         let service = services.into_iter().map(|one| one.service.unwrap_or_default());
@@ -27,7 +27,8 @@ pub(crate) async fn hint(client: &mut Client, status: &Status) -> Option<String>
     (!near.is_empty()).then(|| format!("did you mean {}?", near.join(", ")))
 }
 
-/// Those whose last part it is, else those that are a slip of a finger away.
+/// Returns the known names whose last component is `name`, or else those within a small edit
+/// distance.
 fn alike(name: &str, mut known: Vec<String>) -> Vec<String> {
     known.sort();
     known.dedup();
@@ -50,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_part_of_a_name_or_a_slip_is_enough() {
+    fn suggests_by_suffix_or_edit_distance() {
         let known = ["shop_app", "shop_web", "blog_app", "db"].map(str::to_owned).to_vec();
         assert_eq!(alike("app", known.clone()), ["blog_app", "shop_app"]);
         assert_eq!(alike("shop_wbe", known.clone()), ["shop_web"]);

@@ -1,4 +1,4 @@
-//! What Docker has and Shoal does not: who types it is told why, or what there is instead.
+//! Explains unsupported Docker commands and options, and suggests alternatives.
 
 use std::ffi::{OsStr, OsString};
 
@@ -7,59 +7,61 @@ use clap::{Arg, Command, CommandFactory, Error};
 
 use crate::command::Cli;
 
-/// What is not there: of which command (none: of any), by which names, and why. `docs/cli.md` has the same list.
+/// An unsupported feature: its parent command (empty for any), its names and the explanation.
+/// `docs/cli.md` must list the same entries.
 struct Absent(&'static str, &'static [&'static str], &'static str);
 
-/// Options that make no sense here.
+/// Unsupported Docker options.
 const OPTIONS: &[Absent] = &[
     Absent("", &["--checkpoint", "--checkpoint-dir"], CHECKPOINT),
-    Absent("", &["--config-from", "--config-only"], "networks span all nodes and are made once"),
-    Absent("", &["--cpu-rt-period", "--cpu-rt-runtime"], "no group here has real time of its own"),
-    Absent("", &["--ingress"], "published ports need no network of their own"),
+    Absent("", &["--config-from", "--config-only"], "networks are created once and span all nodes"),
+    Absent("", &["--cpu-rt-period", "--cpu-rt-runtime"], "container cgroups have no real-time CPU budget"),
+    Absent("", &["--ingress"], "published ports do not need an ingress network"),
     Absent(
         "",
         &["--ipam-driver", "--ipam-opt"],
-        "the managers give addresses; --subnet and --ip-range say which",
+        "the managers allocate addresses; use --subnet and --ip-range",
     ),
     Absent(
         "",
         &["--isolation", "--cpu-count", "--cpu-percent", "--io-maxbandwidth", "--io-maxiops"],
-        "it is for Windows",
+        "it applies only to Windows",
     ),
-    Absent("", &["--kernel-memory"], "the kernel has it no more"),
-    Absent("", &["--link"], "names of other containers go with the one that has them"),
-    Absent("", &["--no-descriptions"], "there are none"),
-    Absent("", &["--no-prune"], "a layer goes when no image has it any more"),
-    Absent("", &["--orchestrator"], "there is one"),
+    Absent("", &["--kernel-memory"], "the kernel has removed this limit"),
+    Absent("", &["--link"], "links are removed with the container that defines them"),
+    Absent("", &["--no-descriptions"], "completions have no descriptions"),
+    Absent("", &["--no-prune"], "layers are always removed when no image uses them"),
+    Absent("", &["--orchestrator"], "there is only one orchestrator"),
     Absent(
         "",
         &["--platform", "--tree"],
-        "an image on a node is for one platform, which \"ctl image inspect\" shows",
+        "a node stores an image for one platform; see \"ctl image inspect\"",
     ),
     Absent(
         "",
         &["--skip-interpolation"],
-        "what has no value can't be checked; \"ctl stack config --variables\" lists the variables",
+        "validation requires interpolation; use \"ctl stack config --variables\" to list the \
+         variables",
     ),
     Absent(
         "",
         &["--storage-opt"],
-        "a container's own files have no limit of their own; limit a volume or tmpfs",
+        "the container's writable layer cannot be limited; limit a volume or tmpfs instead",
     ),
     Absent(
         "",
         &["--use-api-socket"],
-        "the agent's socket is mounted with -v /run/shoal/shoal.sock:/run/shoal/shoal.sock",
+        "mount the agent socket with -v /run/shoal/shoal.sock:/run/shoal/shoal.sock",
     ),
     Absent(
         "create",
         &["-a", "--attach"],
-        "\"ctl start -a\" attaches to a container that was made before",
+        "use \"ctl start -a\" to attach after creating the container",
     ),
-    Absent("network create", &["--scope"], "networks span all nodes and are made once"),
-    Absent("pull", &["-a", "--all-tags"], "each tag is pulled by its name"),
-    Absent("rm", &["-l"], "names of other containers go with the one that has them"),
-    Absent("secret create", &["-d", "--driver"], "the managers keep secrets themselves"),
+    Absent("network create", &["--scope"], "networks are created once and span all nodes"),
+    Absent("pull", &["-a", "--all-tags"], "pull each tag by name"),
+    Absent("rm", &["-l"], "links are removed with the container that defines them"),
+    Absent("secret create", &["-d", "--driver"], "the managers store secrets without external drivers"),
     Absent(
         "volume",
         &[
@@ -75,34 +77,35 @@ const OPTIONS: &[Absent] = &[
             "--topology-required",
             "--type",
         ],
-        "a volume is one node's; --opt says where its files are, which may be a share",
+        "volumes are local to a node; use --opt to mount shared storage",
     ),
 ];
-const CHECKPOINT: &str = "containers can't be frozen to a file";
+const CHECKPOINT: &str = "containers cannot be checkpointed";
 
-/// Commands that are called otherwise, or are somebody else's.
+/// Docker commands that are unsupported or have a different name.
 const COMMANDS: &[Absent] = &[
-    Absent("", &["buildx"], "\"ctl build\" builds for several platforms too"),
+    Absent("", &["buildx"], "use \"ctl build\", which supports multi-platform builds"),
     Absent("", &["checkpoint"], CHECKPOINT),
-    Absent("", &["compose", "up"], "\"ctl stack deploy\" runs compose files"),
-    Absent("", &["context"], "--host or SHOAL_HOST says which agent is asked"),
-    Absent("", &["manifest"], "\"ctl build --platform\" makes an image for several"),
-    Absent("", &["plugin"], "there are no plugins"),
+    Absent("", &["compose", "up"], "use \"ctl stack deploy\" to run compose files"),
+    Absent("", &["context"], "use --host or SHOAL_HOST to select an agent"),
+    Absent("", &["manifest"], "use \"ctl build --platform\" to build a multi-platform image"),
+    Absent("", &["plugin"], "there is no plugin system"),
     Absent(
         "",
         &["search"],
-        "registries can't be searched; Docker's can, at https://hub.docker.com/search",
+        "search Docker Hub at https://hub.docker.com/search",
     ),
     Absent(
         "",
         &["swarm"],
-        "\"ctl cluster\" is about the cluster, which each agent begins with or joins",
+        "use \"ctl cluster\"; every agent creates or joins a cluster when it starts",
     ),
-    Absent("", &["trust"], "the agent's configuration says which images need a signature"),
-    Absent("volume", &["update"], "a volume stays as it was made"),
+    Absent("", &["trust"], "configure signature requirements in the agent's configuration"),
+    Absent("volume", &["update"], "volumes cannot be changed after creation"),
 ];
 
-/// With the reason, where there is one. `words`: as typed.
+/// Replaces a clap error about a known Docker option or command with an explanation. `words` is the
+/// raw command line.
 pub(crate) fn explained(error: Error, words: &[OsString]) -> Error {
     let (kind, about, known) = match error.kind() {
         ErrorKind::UnknownArgument => {
@@ -121,12 +124,13 @@ pub(crate) fn explained(error: Error, words: &[OsString]) -> Error {
         of.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
     };
     match known.iter().find(|Absent(of, names, _)| names.contains(&typed) && is_of(of)) {
-        Some(Absent(.., why)) => Error::raw(kind, format!("there is no {typed} here: {why}\n")),
+        Some(Absent(.., why)) => Error::raw(kind, format!("{typed} is not supported: {why}\n")),
         None => error,
     }
 }
 
-/// The names of the command that was typed, whatever else it is called: `volume` and `ls`.
+/// Returns the canonical subcommand names on a command line, such as `volume` and `ls`, with
+/// aliases resolved.
 pub(crate) fn path(root: &Command, words: &[OsString]) -> Vec<String> {
     let mut command = root;
     let mut path = Vec::new();
@@ -137,7 +141,7 @@ pub(crate) fn path(root: &Command, words: &[OsString]) -> Vec<String> {
                 path.push(found.get_name().to_owned());
                 command = found;
             }
-            // Before it there may be options of all commands, whose values may be called as one.
+            // Skip global options and their values, which may look like command names.
             None if path.is_empty() => {
                 if has_next(root, word) {
                     words.next();
@@ -149,7 +153,7 @@ pub(crate) fn path(root: &Command, words: &[OsString]) -> Vec<String> {
     path
 }
 
-/// Whether the next word is an option's value.
+/// Returns whether `word` is a global option that consumes the next argument.
 fn has_next(root: &Command, word: &OsStr) -> bool {
     let is_it = |arg: &&Arg| {
         let long = arg.get_long().map(|long| format!("--{long}"));
@@ -160,7 +164,7 @@ fn has_next(root: &Command, word: &OsStr) -> bool {
     option.is_some_and(|arg| arg.get_action().takes_values() && !arg.is_require_equals_set())
 }
 
-/// `volume create`; `create` is `container create`, as `pull` is `image pull`.
+/// Returns the invoked command, such as `volume create`, without a leading `container` or `image`.
 pub(crate) fn command(words: &[OsString]) -> String {
     let path = path(&Cli::command(), words).join(" ");
     ["container ", "image "]
@@ -196,16 +200,16 @@ mod tests {
         })
     }
 
-    /// What is said of it, after its name.
+    /// Returns the explanation printed for an unsupported command or option.
     fn reason(words: &[&str]) -> Option<String> {
         let line = ["ctl"].iter().chain(words).map(OsString::from);
         let error = Cli::read(line).err()?.to_string();
-        let told = error.split_once("there is no ")?.1;
+        let told = error.split_once(" is not supported")?.1;
         Some(told.split_once(": ")?.1.trim_end().to_owned())
     }
 
     #[test]
-    fn an_options_value_is_no_command() {
+    fn option_value_is_not_a_command() {
         for (line, name) in [
             ("ctl --config config run --nope", "run"),
             ("ctl -l info container run", "run"),
@@ -217,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_docker_names_is_there_or_told() {
+    fn every_docker_option_is_supported_or_explained() {
         let mut told = BTreeSet::new();
         let mut missing = Vec::new();
         let all = Cli::command();
@@ -239,17 +243,17 @@ mod tests {
                 }
             }
         }
-        assert!(missing.is_empty(), "neither there nor told: {missing:#?}");
+        assert!(missing.is_empty(), "neither supported nor explained: {missing:#?}");
         // Docker's plugins are not in the list.
         let of_plugins = ["buildx", "compose"];
         for Absent(_, names, why) in OPTIONS.iter().chain(COMMANDS) {
             let is_needed = told.contains(*why) || of_plugins.contains(&names[0]);
-            assert!(is_needed, "Docker has no {names:?}, or it is there by now");
+            assert!(is_needed, "{names:?} is not in Docker, or is now supported");
         }
     }
 
     #[test]
-    fn the_documentation_lists_what_is_not_there() {
+    fn docs_list_unsupported_features() {
         for Absent(of, names, why) in OPTIONS.iter().chain(COMMANDS) {
             let names: Vec<String> = names.iter().map(|name| format!("`{name}`")).collect();
             let of = if of.is_empty() { String::new() } else { format!("`{of}` ") };

@@ -1,5 +1,5 @@
-//! `ctl build`: images from Dockerfiles. The agent builds them; what it is given, where the result goes, and what
-//! people see meanwhile is here. `ctl stack` builds its services' images with the same.
+//! Client side of `ctl build`: sends build inputs to the agent, shows progress and writes the
+//! outputs. `ctl stack` also uses it to build service images.
 
 pub(super) mod cache;
 pub(super) mod context;
@@ -22,8 +22,8 @@ use crate::client::Client;
 
 /// Build an image from a Dockerfile.
 ///
-/// What has been built before and has not changed is taken from the node's cache. The image is on this node
-/// then; services that use it on other nodes have it from here.
+/// Unchanged steps are reused from the node's build cache. The image is stored on this node, and
+/// other nodes fetch it from here when a service needs it.
 #[derive(Debug, Args)]
 #[command(
     args_conflicts_with_subcommands = true,
@@ -35,27 +35,29 @@ pub(crate) struct Build {
     cache: Option<Cache>,
     #[command(flatten)]
     options: options::Options,
-    /// What it is built from: a folder, the address of a git repository, an archive or a Dockerfile, or - for one of the
-    /// last two on standard input. A folder called "prune" is ./prune
+    /// Build context: a directory, a URL, or - for STDIN
+    ///
+    /// A URL may point to a Git repository, an archive or a Dockerfile. STDIN may be an archive or
+    /// a Dockerfile. Use ./prune for a directory named "prune".
     #[arg(required = true)]
     context: Option<String>,
 }
 
-/// What else there is to builds.
+/// Build cache subcommands.
 #[derive(Debug, Subcommand)]
 enum Cache {
-    /// Remove what builds have left for the next ones
+    /// Remove build cache
     Prune(cache::Prune),
 }
 
-/// `ctl builder`, as Docker has it.
+/// Subcommands of `ctl builder`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Builder {
-    /// Build an image from a Dockerfile, as "ctl build"
+    /// Build an image from a Dockerfile (alias for "ctl build")
     Build(Late<Build>),
-    /// Show what builds have left for the next ones
+    /// Show build cache disk usage
     Du(cache::Du),
-    /// Remove it
+    /// Remove build cache
     Prune(cache::Prune),
 }
 

@@ -1,4 +1,4 @@
-//! `ctl cluster`.
+//! Implements `ctl cluster`: join tokens, settings, autolock, the root CA and backups.
 
 mod backup;
 mod ca;
@@ -20,32 +20,31 @@ use crate::ui::output;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Show what a host is started with to become a node of this cluster
+    /// Show the command and token for joining the cluster
     JoinToken(JoinToken),
-    /// Show the cluster's settings and its root certificate, as JSON
+    /// Display the cluster's settings and root CA certificate as JSON
     Inspect,
-    /// Change the cluster's settings
+    /// Update the cluster's settings
     Update(Update),
-    /// Show the cluster's root certificate, or replace it
+    /// Display or rotate the root CA
     Ca(ca::Ca),
-    /// Give a manager that was locked its key
+    /// Unlock a locked manager
     Unlock(Unlock),
-    /// Show the key that locked managers are unlocked with
+    /// Show or rotate the unlock key
     UnlockKey(UnlockKey),
-    /// Write everything that the managers keep into a file; "agent --restore FILE" begins with it
+    /// Back up the cluster state to a file; restore it with "agent --restore FILE"
     Backup(backup::Backup),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct JoinToken {
-    /// As what the host is to join
+    /// Role of the joining node
     #[arg(value_enum, default_value = "worker")]
     role: Role,
-    /// Make a new token first: the old one is worth nothing from then on; nodes that have joined
-    /// with it stay
+    /// Rotate the token. The old token stops working, but existing nodes are unaffected
     #[arg(long)]
     rotate: bool,
-    /// Print the token alone
+    /// Only display the token
     #[arg(short, long)]
     quiet: bool,
 }
@@ -59,39 +58,39 @@ enum Role {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
 pub(crate) struct Update {
-    /// Whether managers that are stopped need the unlock key to start again
+    /// Require the unlock key to start a stopped manager
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, value_name = "true|false")]
     autolock: Option<bool>,
-    /// How long a node may be silent before it is down and its tasks are made anew elsewhere
+    /// Time without heartbeats before a node is marked down and its tasks are rescheduled
     #[arg(long, value_name = "TIME", value_parser = time)]
     node_down_after: Option<ProtoDuration>,
-    /// How long certificates of nodes are good for; each is renewed long before
+    /// Validity period of node certificates, which are renewed automatically
     #[arg(long, value_name = "TIME", value_parser = time)]
     cert_expiry: Option<ProtoDuration>,
-    /// How long a node that no manager reaches goes on with tasks of services that ask for fencing
+    /// Time a node keeps running fenced tasks after losing contact with the managers
     #[arg(long, value_name = "TIME", value_parser = time)]
     fencing_lease: Option<ProtoDuration>,
-    /// Whether tasks are moved to nodes that come or return, so that services are spread evenly
+    /// Move tasks to new or recovered nodes to spread services evenly
     #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new())]
     rebalance: Option<bool>,
-    /// The least time between two tasks that are moved
+    /// Minimum time between task moves when rebalancing
     #[arg(long, value_name = "TIME", value_parser = time)]
     rebalance_interval: Option<ProtoDuration>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Unlock {
-    /// The key; read from the standard input when it is not given
+    /// Unlock key; read from STDIN if omitted
     #[arg(env = "SHOAL_UNLOCK_KEY", hide_env_values = true)]
     key: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct UnlockKey {
-    /// Make a new key first: managers that are down need the old one until they have started again
+    /// Rotate the key. Managers that are down still need the old key for their next start
     #[arg(long)]
     rotate: bool,
-    /// Print the key alone
+    /// Only display the key
     #[arg(short, long)]
     quiet: bool,
 }
@@ -133,13 +132,14 @@ async fn join_token(client: &mut Client, command: JoinToken) -> anyhow::Result<(
     if quiet {
         return output::line(answer.token);
     }
-    output::line(format!("To make a host a {role} of this cluster, run on it, as root:"))?;
+    output::line(format!("To add a {role} to this cluster, run the following command on the new host as root:"))?;
     output::line("")?;
     let addresses = answer.addresses.join(",");
     output::line(format!("    agent --join {addresses} --token {}", answer.token))?;
     output::line("")?;
     output::line(
-        "With sudo leave --token out, and paste it when asked: others on the host see sudo's arguments.",
+        "With sudo, omit --token and paste the token at the prompt: other users can see sudo's \
+         arguments.",
     )
 }
 
@@ -175,12 +175,12 @@ fn show(spec: &ClusterSpec) -> anyhow::Result<()> {
 fn tell_key(key: &str) -> anyhow::Result<()> {
     output::line("")?;
     output::line(
-        "A manager that is stopped is locked from now on. After its next start, run on it:",
+        "To unlock a manager after it restarts, run the following command on it:",
     )?;
     output::line("")?;
     output::line("    ctl cluster unlock")?;
     output::line("")?;
-    output::line("and give it this key, which you should keep in a safe place:")?;
+    output::line("and provide this key. Store it in a safe place:")?;
     output::line("")?;
     output::line(format!("    {key}"))?;
     output::line("")

@@ -1,4 +1,4 @@
-//! `ctl config`.
+//! Defines the `ctl config` subcommands.
 
 use std::process::ExitCode;
 
@@ -10,24 +10,25 @@ use crate::client::Client;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make a config of a file of 1,000 KiB at the most, and print its id
+    /// Create a config from a file (up to 1,000 KiB) and print its ID
     #[command(
         after_help = "Examples:\n  ctl config create app.conf app.conf\n  ctl config create --template-driver golang app.conf app.conf.tmpl\n  ctl service create --name web --config source=app.conf,target=/etc/app.conf web:1.0"
     )]
     Create(payload::Create),
-    /// Give a config new data, which is a new version: services that use it are updated to it; or
-    /// other labels
+    /// Update a config's data or labels
+    ///
+    /// New data creates a new version, and services that use the config are updated to it.
     #[command(
         after_help = "Examples:\n  ctl config update app.conf new.conf\n  ctl config update --label-rm old app.conf"
     )]
     Update(payload::Update),
-    /// List the configs
+    /// List configs
     #[command(
         visible_alias = "list",
         after_help = "Examples:\n  ctl config ls\n  ctl config ls -f name=shop_"
     )]
     Ls(payload::Ls),
-    /// Show all that is known of configs, as JSON or, with their data as text, for people
+    /// Display detailed information on one or more configs
     Inspect(payload::Inspect),
     /// Remove configs that no service uses
     #[command(visible_alias = "remove")]

@@ -1,4 +1,4 @@
-//! Single containers on this node: `docker run` and its family.
+//! Commands for standalone containers, equivalent to `docker run` and related commands.
 
 mod commit;
 pub(super) mod copy;
@@ -40,41 +40,43 @@ use crate::client::Client;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make a container of an image and run it
+    /// Create and run a new container from an image
     Run(Late<run::Run>),
-    /// Make a container without starting it
+    /// Create a new container
     Create(Late<create::Create>),
-    /// Start containers that don't run
+    /// Start one or more stopped containers
     Start(lifecycle::Start),
-    /// Stop containers: their stop signal, then after the grace time SIGKILL
+    /// Stop one or more running containers
+    ///
+    /// Sends the container's stop signal, then SIGKILL after the grace period.
     Stop(lifecycle::Stop),
-    /// Stop containers and start them again
+    /// Restart one or more containers
     Restart(lifecycle::Stop),
     /// Send a signal to containers
     Kill(lifecycle::Kill),
-    /// Stop all processes of containers where they are
+    /// Pause all processes within one or more containers
     Pause(Names),
-    /// Let the processes of paused containers go on
+    /// Unpause all processes within one or more containers
     Unpause(Names),
-    /// Wait until containers have ended, and print their exit codes
+    /// Block until one or more containers stop, then print their exit codes
     Wait(Names),
     /// Remove containers
     #[command(visible_alias = "remove")]
     Rm(lifecycle::Remove),
-    /// Give a container another name
+    /// Rename a container
     Rename {
-        /// The container
+        /// Container name or ID
         container: String,
-        /// Its new name
+        /// New name
         name: String,
     },
-    /// Change the limits or the restart policy of containers
+    /// Update the resource limits or restart policy of containers
     Update(lifecycle::Update),
     /// List containers
     #[command(visible_aliases = ["ls", "list"])]
     Ps(ls::List),
     Inspect(Inspect),
-    /// Show what a container has written
+    /// Fetch the logs of a container
     Logs(logs::Logs),
     /// Attach to a running container's standard streams
     Attach(run::Attach),
@@ -82,34 +84,35 @@ pub(crate) enum Command {
     Exec(exec::Exec),
     /// Show a container's processes
     Top(top::Top),
-    /// Show what containers use
+    /// Display container resource usage statistics
     Stats(stats::Stats),
     /// Show the ports that a container publishes
     Port(port_list::Port),
-    /// Copy files between a container and this machine: CONTAINER:PATH, or - for a tar archive
+    /// Copy files between a container (CONTAINER:PATH) and the local filesystem (- for a tar
+    /// stream)
     Cp(copy::Copy),
-    /// Show what has changed in a container's files since it was made
+    /// Inspect changes to a container's filesystem
     Diff {
-        /// The container
+        /// Container name or ID
         container: String,
     },
-    /// Make an image of a container and of what was written in it
+    /// Create a new image from a container's changes
     Commit(commit::Commit),
-    /// Write a container's whole file system as a tar archive
+    /// Export a container's filesystem as a tar archive
     Export(diff_export::Export),
-    /// Remove all containers that don't run
+    /// Remove all stopped containers
     Prune(lifecycle::Prune),
 }
 
-/// Containers by name, id, or the beginning of an id.
+/// Containers identified by name, ID or ID prefix.
 #[derive(Debug, Args)]
 pub(crate) struct Names {
-    /// The containers
+    /// Container names or IDs
     #[arg(required = true, value_name = "CONTAINER")]
     containers: Vec<String>,
 }
 
-/// All that is known of a container.
+/// Fetches the details of a container.
 async fn look(
     client: &mut ContainersClient<Channel>,
     container: &str,

@@ -1,4 +1,4 @@
-//! `ctl events`.
+//! Implements `ctl events`, which merges cluster and node events.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -37,34 +37,48 @@ const KEYS: [&str; 16] = [
     "by",
     "from",
 ];
-/// What a node knows of itself alone.
+/// Event types that are local to a node.
 const LOCAL: [&str; 3] = ["container", "volume", "image"];
-/// Entries under way.
+/// Capacity of the event channel.
 const BACKLOG: usize = 64;
-/// Within this time what the cluster and the node tell of one moment is there, to be shown in order.
+/// How long to buffer events so that the cluster and node streams can be merged in time order.
 const SETTLED: Duration = Duration::from_millis(150);
 
-/// Show what happens in the cluster: who has changed what, from which node, what becomes of tasks, and which images
-/// are gone from a node. And what becomes of the containers, volumes and images of the node that answers.
+/// Stream events from the cluster and this node.
 ///
-/// Begins with what happens from now on, and ends when it is interrupted; the last hour is there to be asked for,
-/// and longer what people have changed.
+/// Cluster events cover changes by users (including who made them and from which node), task state
+/// changes and image removals. Node events cover containers, volumes and images.
+///
+/// By default, shows new events until interrupted. Use --since for past events: they are kept for
+/// an hour, and changes by users are kept longer.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Filters: type=TYPE (container, volume, image, node, service, task, network, stack, secret, config, login,\ncluster), event=EVENT (create, update, remove; of tasks create, start, die, destroy, health_status; of\ncontainers, volumes and images Docker's), container=, volume=, image=, service=, task=, stack=, node=,\nnetwork=, secret= and config= with a name or the beginning of an id, label=NAME[=VALUE] of containers,\nscope=local|swarm, by=USER, from=NODE\n\nExamples:\n  ctl events --since 1h --until 0s\n  ctl events --filter service=shop_web --filter event=die\n  ctl events --filter container=web\n  ctl events --since 1h --filter type=stack --format json"
+    after_help = "Filters: type=TYPE (container, volume, image, node, service, task, network, stack, \
+         secret, config, login,\n\
+         cluster), event=EVENT (create, update, remove; for tasks create, start, die, destroy, \
+         health_status; for\n\
+         containers, volumes and images as in Docker), container=, volume=, image=, service=, \
+         task=, stack=, node=,\n\
+         network=, secret= and config= with a name or ID prefix, label=NAME[=VALUE] for \
+         containers,\n\
+         scope=local|swarm, by=USER, from=NODE\n\
+         \n\
+         Examples:\n  ctl events --since 1h --until 0s\n  ctl events --filter service=shop_web \
+         --filter event=die\n  ctl events --filter container=web\n  ctl events --since 1h \
+         --filter type=stack --format json"
 )]
 pub(crate) struct Events {
-    /// Only those that match; of one key, any
+    /// Filter output; a repeated key matches any of its values
     #[arg(short, long, value_name = "FILTER", value_parser = parse)]
     filter: Vec<Filter>,
-    /// Begin with what has happened since then: a time, or an age such as 10m
+    /// Show events since a timestamp or relative time (e.g. "10m")
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
     since: Option<Timestamp>,
-    /// End with what has happened by then
+    /// Stream events until this timestamp or relative time
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
     until: Option<Timestamp>,
-    /// json: each as one line of JSON, as Docker has them; api: the same with the names of the gRPC API; or a
-    /// template: '{{.Type}} {{.Actor.Attributes.name}}'
+    /// Output format: json (Docker-compatible JSON lines), api (JSON lines with gRPC field names),
+    /// or a template such as '{{.Type}} {{.Actor.Attributes.name}}'
     #[arg(long, default_value = "table", hide_default_value = true, value_parser = Format::parse)]
     format: Format,
 }
@@ -76,7 +90,7 @@ fn parse(text: &str) -> Result<Filter, FilterError> {
 pub(super) async fn run(client: &mut Client, args: Events) -> anyhow::Result<ExitCode> {
     tokio::select! {
         shown = show(client, &args) => shown.map(|()| ExitCode::SUCCESS),
-        // Which is how most of them end.
+        // Ctrl-C is the normal way to stop.
         _ = tokio::signal::ctrl_c() => Ok(ExitCode::SUCCESS),
     }
 }
@@ -94,9 +108,9 @@ async fn show(client: &mut Client, args: &Events) -> anyhow::Result<()> {
             control.watch_history(request).await.map(Response::into_inner)
         };
         match follow(ask, request, of_cluster).await {
-            // A worker, which says where to ask.
+            // This node is a worker. Its error message points to the managers.
             Err(status) if status.code() == Code::FailedPrecondition => {
-                output::note(format!("only of this node: {}", status.message()));
+                output::note(format!("showing only this node's events: {}", status.message()));
                 Ok(())
             }
             followed => followed.map_err(anyhow::Error::from),
@@ -116,7 +130,7 @@ async fn show(client: &mut Client, args: &Events) -> anyhow::Result<()> {
                     some.push(next);
                 }
             };
-            // Those that are still to come are newer.
+            // Events that arrive after the window are newer than this batch.
             let _ = tokio::time::timeout(SETTLED, rest).await;
             some.sort_by_key(|entry| entry.time.map(|time| (time.seconds, time.nanos)));
             for entry in some.iter().filter(|entry| is_wanted(&args.filter, entry)) {
@@ -128,7 +142,7 @@ async fn show(client: &mut Client, args: &Events) -> anyhow::Result<()> {
     tokio::try_join!(cluster, node, printed).map(drop)
 }
 
-/// Sends what there is, and goes on with the next agent where one was stopped.
+/// Forwards events to the channel, resuming after an agent restart.
 async fn follow(
     mut ask: impl AsyncFnMut(WatchHistoryRequest) -> Result<Streaming<HistoryEntry>, Status>,
     mut request: WatchHistoryRequest,
@@ -141,24 +155,24 @@ async fn follow(
             match entries.message().await {
                 Ok(Some(entry)) => {
                     request.after = entry.number;
-                    // Who prints them has failed, and says why.
+                    // The printer has failed and reports its own error.
                     if told.send(entry).await.is_err() {
                         return Ok(());
                     }
                 }
                 Ok(None) if request.until.is_some() => return Ok(()),
                 Err(status) if !is_over(&status) => return Err(status),
-                // The agent was stopped; the next goes on behind the last.
+                // The agent stopped. Resume after the last event received.
                 Ok(None) | Err(_) => break,
             }
         }
-        // Nothing came before the agent was stopped.
+        // If no event has arrived yet, resume from when the command started.
         request.since.get_or_insert(begun);
         tokio::time::sleep(RETRY).await;
     }
 }
 
-/// Whether the managers know nothing of what is asked for.
+/// Returns whether the filters match only node-local events.
 fn is_all_local(filters: &[Filter]) -> bool {
     let mut types = filters.iter().filter(|filter| filter.key == "type").peekable();
     let is_local = |filter: &Filter| matches!(filter.value.as_str(), "container" | "volume");
@@ -171,12 +185,12 @@ fn attribute<'a>(entry: &'a HistoryEntry, name: &str) -> &'a str {
     found.map_or("", |attribute| &attribute.value)
 }
 
-/// As Docker has them: what is the cluster's, and what is a node's own.
+/// Returns Docker's event scope: `local` for node events and `swarm` for cluster events.
 fn scope(entry: &HistoryEntry) -> &'static str {
     if LOCAL.contains(&entry.kind.as_str()) { "local" } else { "swarm" }
 }
 
-/// Whether somebody may call it so: by its name, which an image has without its tag too, or the beginning of its id.
+/// Returns whether `value` is the object's name, an image name without its tag, or an ID prefix.
 fn is_called(entry: &HistoryEntry, value: &str) -> bool {
     let digits = entry.id.strip_prefix("sha256:").unwrap_or(&entry.id);
     let is_tag = |(name, _): (&str, &str)| entry.kind == "image" && name == value;
@@ -192,7 +206,7 @@ fn is_wanted(filters: &[Filter], entry: &HistoryEntry) -> bool {
         let is_it = is_called(entry, value);
         match *key {
             "type" => entry.kind == *value,
-            // "health_status: healthy" is one.
+            // `health_status` matches "health_status: healthy".
             "event" => entry.action == *value || entry.action.split(':').next() == Some(value),
             "scope" => scope(entry) == value,
             "label" => {
@@ -201,7 +215,7 @@ fn is_wanted(filters: &[Filter], entry: &HistoryEntry) -> bool {
                 own.is_some_and(|own| value.is_empty() || own.value == value)
             }
             "image" => {
-                // Those of services come with a digest behind the tag.
+                // Service images have a digest after the tag.
                 let of = attribute(entry, "image").split('@').next().unwrap_or_default();
                 (entry.kind == "image" && is_it)
                     || image_name::tagged(of) == image_name::tagged(value)
@@ -212,7 +226,7 @@ fn is_wanted(filters: &[Filter], entry: &HistoryEntry) -> bool {
                 let is_of = entry.name.strip_prefix(value.as_str());
                 (entry.kind == "stack" && is_it) || is_of.is_some_and(|rest| rest.starts_with('_'))
             }
-            // What becomes of a service's tasks, or of those on a node, is about it too.
+            // Service and node filters also match the events of their tasks.
             key => (entry.kind == key && is_it) || attribute(entry, key) == value,
         }
     })
@@ -229,7 +243,7 @@ fn print(entry: &HistoryEntry, format: &Format) -> anyhow::Result<()> {
     if matches!(format, Format::Table) {
         let mut words: Vec<String> =
             attributes.map(|(name, value)| format!("{name}={value}")).collect();
-        // As in Docker; of the cluster's the name is first.
+        // Sort as Docker does. Cluster events keep the name first.
         if scope(entry) == "local" {
             words.sort();
         }
@@ -242,7 +256,7 @@ fn print(entry: &HistoryEntry, format: &Format) -> anyhow::Result<()> {
     let attributes: BTreeMap<String, &String> =
         attributes.map(|(name, value)| (name.to_owned(), value)).collect();
     let nanos = time.seconds.saturating_mul(1_000_000_000).saturating_add(time.nanos.into());
-    // Docker has some things twice for containers and images.
+    // Docker duplicates some fields under legacy names for containers and images.
     let is_old = matches!(kind.as_str(), "container" | "image");
     let twice = |value: &str| Value::from(if is_old { value } else { "" }).or_omitted();
     let event = object! {
@@ -276,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_image_is_meant_by_its_name_with_or_without_a_tag_and_by_its_id() {
+    fn image_filter_matches_name_tag_or_id() {
         let entry = HistoryEntry {
             kind: "image".to_owned(),
             action: "untag".to_owned(),
@@ -292,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_is_meant_by_its_name_its_image_and_its_labels() {
+    fn container_event_matches_name_image_and_labels() {
         let attribute = |name: &str, value: &str| HistoryAttribute {
             name: name.to_owned(),
             value: value.to_owned(),
@@ -328,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn what_becomes_of_a_services_tasks_is_about_the_service() {
+    fn service_filter_matches_task_events() {
         let attribute = |name: &str, value: &str| HistoryAttribute {
             name: name.to_owned(),
             value: value.to_owned(),

@@ -1,4 +1,4 @@
-//! `ctl image`.
+//! Defines `ctl image` and implements listing, tagging, verification and removal.
 
 pub(super) mod archive;
 mod archive_input;
@@ -34,71 +34,74 @@ use crate::ui::{output, time};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Build an image from a Dockerfile, as "ctl build"
+    /// Build an image from a Dockerfile (alias for "ctl build")
     Build(Late<Build>),
-    /// Fetch an image from its registry
+    /// Download an image from a registry
     Pull(pull::Pull),
-    /// Send an image of this node to its registry
+    /// Upload an image to a registry
     Push(push::Push),
     /// List the images on this node
     #[command(visible_alias = "list")]
     Ls(Ls),
-    /// Give an image another name
+    /// Create a tag that refers to an image
     Tag(Tag),
-    /// Show all that is known of images, as JSON
+    /// Display detailed information on one or more images
     Inspect(inspect::Named),
-    /// Show what an image was made of, step by step
+    /// Show the history of an image
     History(history::History),
-    /// Write images as a tar archive, which docker and others load as well
+    /// Save images to a Docker-compatible tar archive
     Save(archive::Save),
-    /// Take in the images of an archive, ours or that of docker and others
+    /// Load images from a tar archive or STDIN
     Load(archive::Load),
-    /// Read images again, and tell what is not what its digest says
+    /// Verify stored images against their digests
     Verify {
-        /// The images [default: all]
+        /// Images to verify [default: all]
         images: Vec<String>,
     },
-    /// Make an image of a tar archive of a root file system
+    /// Create an image from a filesystem tarball
     Import(Box<import::Import>),
     /// Remove images from this node
     #[command(visible_alias = "remove")]
     Rm(Rm),
-    /// Remove images without a name that no container uses
+    /// Remove unused untagged images
     Prune(Prune),
 }
 
-/// Names of an image.
+/// Options for `ctl image tag`.
 #[derive(Debug, Args)]
 pub(crate) struct Tag {
-    /// The image, by name, digest or id
+    /// Source image name, digest or ID
     image: String,
-    /// The new name: [HOST[:PORT]/]NAME[:TAG]; another image that has it loses it
+    /// New tag ([HOST[:PORT]/]NAME[:TAG]); an existing tag is moved to this image
     name: String,
 }
 
-/// Which images go.
+/// Options for `ctl image rm`.
 #[derive(Debug, Args)]
 pub(crate) struct Rm {
-    /// The images, by name, digest or id
+    /// Image names, digests or IDs
     #[arg(required = true)]
     images: Vec<String>,
-    /// Also when it has several names, or containers use it (a task's image loses only its names); what is not there is told, but no failure
+    /// Force removal of an image that has several tags or is in use
+    ///
+    /// An image used by a task is only untagged. Missing images are reported but do not cause a
+    /// failure.
     #[arg(short, long)]
     force: bool,
 }
 
-/// Which images go.
+/// Options for `ctl image prune`.
 #[derive(Debug, Args)]
 pub(crate) struct Prune {
-    /// Also those that have a name
+    /// Remove all unused images, not just untagged ones
     #[arg(short, long)]
     pub(super) all: bool,
-    /// Don't ask
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     pub(super) force: bool,
     #[command(flatten)]
     pub(super) only: Only,
-    /// On each node of the cluster
+    /// Prune images on every node
     #[arg(long)]
     pub(super) all_nodes: bool,
 }
@@ -114,27 +117,28 @@ impl Prune {
     }
 }
 
-/// How images are listed.
+/// Options for `ctl image ls`.
 #[derive(Debug, Args)]
 pub(crate) struct Ls {
     #[command(flatten)]
     ids: Ids,
-    /// Only those of this name: NAME[:TAG], with * and ?
+    /// Only show images matching NAME[:TAG]; supports * and ?
     #[arg(value_name = "NAME")]
     name: Option<String>,
-    /// Also those that others were made of, of which there are none
+    /// Ignored; there are no intermediate images
     #[arg(short, long, hide = true)]
     all: bool,
-    /// Only those that match: reference=NAME[:TAG], label=NAME[=VALUE], dangling=true|false, before=IMAGE, since=IMAGE
+    /// Filter output: reference=NAME[:TAG], label=NAME[=VALUE], dangling=true|false, before=IMAGE,
+    /// since=IMAGE
     #[arg(short, long, value_name = "FILTER", value_parser = filter::parse)]
     filter: Vec<Filter>,
-    /// Show the digests that registries know them by
+    /// Show digests
     #[arg(long)]
     digests: bool,
-    /// Don't cut ids
+    /// Do not truncate output
     #[arg(long)]
     no_trunc: bool,
-    /// Those on each node of the cluster
+    /// List images on every node
     #[arg(long)]
     all_nodes: bool,
 }
@@ -177,7 +181,7 @@ pub(super) async fn rm(client: &mut Client, args: Rm) -> anyhow::Result<ExitCode
     for image in args.images {
         let request = RemoveImageRequest { image, force: args.force };
         match client.images.remove_image(request).await {
-            // Told, and no failure, as in Docker.
+            // Report the error without failing, as Docker does.
             Err(status) if args.force && status.code() == Code::NotFound => {
                 output::complain(&status.into());
             }
@@ -192,8 +196,8 @@ pub(super) async fn rm(client: &mut Client, args: Rm) -> anyhow::Result<ExitCode
 }
 
 async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {
-    let what = if args.all { "all images" } else { "all images without a name" };
-    let place = if args.all_nodes { "its node" } else { "this node" };
+    let what = if args.all { "all images" } else { "all untagged images" };
+    let place = if args.all_nodes { "the same node" } else { "this node" };
     if !args.force && !confirm(&format!("{what} that no container on {place} uses"))? {
         return Ok(ExitCode::SUCCESS);
     }
@@ -206,7 +210,7 @@ async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {
     Ok(code)
 }
 
-/// Adds the room that they took to `freed`.
+/// Prunes images and adds the reclaimed bytes to `freed`.
 pub(super) async fn remove_unused(
     client: &mut Client,
     args: &Prune,
@@ -217,14 +221,15 @@ pub(super) async fn remove_unused(
     if !pruned.needed.is_empty() {
         let count = pruned.needed.len();
         output::note(format!(
-            "Kept for services, as they are or to go back to: {count}; \"ctl rmi\" removes them all the same"
+            "Images kept for services or their rollbacks: {count}; use \"ctl rmi\" to remove \
+             them anyway"
         ));
     }
     *freed += pruned.freed_bytes;
     Ok(ExitCode::SUCCESS)
 }
 
-/// As Docker lists them; "docker rmi" has capital letters there.
+/// Formats prune results as Docker does. `docker rmi` capitalizes the same lines.
 fn gone(untagged: &[String], deleted: &[String]) -> Vec<String> {
     let untagged = untagged.iter().map(|name| format!("untagged: {name}"));
     untagged.chain(deleted.iter().map(|id| format!("deleted: {id}"))).collect()
@@ -256,7 +261,7 @@ async fn ls_here(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
         images.retain(|image| labelled.iter().any(|one| one.id == image.id));
     }
     filter::keep(named.as_slice(), &mut images)?;
-    // By their names, and those without one last.
+    // Sort by tag, with untagged images last.
     images.sort_by(|one, two| {
         (one.tags.is_empty(), &one.tags).cmp(&(two.tags.is_empty(), &two.tags))
     });
@@ -284,7 +289,7 @@ const HEADS: &[(&str, &str)] = &[
     ("UniqueSize", "UNIQUE SIZE"),
 ];
 
-/// One for each of its names.
+/// Returns one table row per name of the image.
 fn rows(image: &ImageSummary, whole: bool, with_digests: bool) -> Vec<Row> {
     let id = short_id(&image.id, whole);
     let row = |(name, tag, digest): (&str, &str, &str)| {
@@ -297,7 +302,7 @@ fn rows(image: &ImageSummary, whole: bool, with_digests: bool) -> Vec<Row> {
             "CreatedAt": time::go(image.created.as_ref()),
             "Size": ByteSize(image.size).to_string(),
             "VirtualSize": ByteSize(image.size).to_string(),
-            // As in Docker, which has them in `system df` alone.
+            // Docker fills these in only for `system df`.
             "Containers": "N/A",
             "SharedSize": "N/A",
             "UniqueSize": "N/A",
@@ -307,8 +312,8 @@ fn rows(image: &ImageSummary, whole: bool, with_digests: bool) -> Vec<Row> {
     names(image, with_digests).into_iter().map(row).collect()
 }
 
-/// Repositories with tags and digests, as Docker shows them: a digest is of the repository that knows the image by it.
-/// Several of one repository are told where digests are asked for.
+/// Returns `(repository, tag, digest)` rows as Docker shows them. Each digest appears with its own
+/// repository; multiple digests per repository are listed only if `with_digests` is set.
 fn names(image: &ImageSummary, with_digests: bool) -> Vec<(&str, &str, &str)> {
     const NONE: &str = "<none>";
     let tags: Vec<_> = image.tags.iter().filter_map(|tag| tag.rsplit_once(':')).collect();
@@ -347,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_is_of_the_repository_that_knows_it() {
+    fn digest_is_listed_with_its_repository() {
         let all = |texts: &[&str]| texts.iter().map(|&text| text.to_owned()).collect();
         let image = |tags: &[&str], digests: &[&str]| ImageSummary {
             tags: all(tags),
@@ -363,13 +368,13 @@ mod tests {
     }
 
     #[test]
-    fn names_that_are_gone_come_before_images() {
+    fn untagged_lines_precede_deleted_lines() {
         let one = |text: &str| [text.to_owned()];
         assert_eq!(gone(&one("web:1"), &one("sha256:0")), ["untagged: web:1", "deleted: sha256:0"]);
     }
 
     #[test]
-    fn what_is_pruned_is_narrowed_as_in_docker() {
+    fn prune_filters_match_docker() {
         let line =
             "ctl -a --filter until=24h --filter until=1h --filter label=a=b --filter label!=keep";
         let request = Line::try_parse_from(line.split(' ')).unwrap().prune.request();

@@ -1,4 +1,4 @@
-//! `ctl version` and `ctl info`.
+//! Implements `ctl version` and `ctl info`.
 
 use std::process::ExitCode;
 
@@ -50,7 +50,7 @@ pub(super) async fn version(host: &str, args: &Version) -> anyhow::Result<ExitCo
     Ok(ExitCode::SUCCESS)
 }
 
-/// What `docker info` shows, as far as there is the same here.
+/// Builds the `docker info` fields that have an equivalent in Shoal.
 fn docker(info: &GetInfoResponse, containers: &[ContainerSummary], images: usize) -> Value {
     let in_state = |wanted: &[ContainerStatus]| {
         let state = |one: &&ContainerSummary| {
@@ -73,7 +73,7 @@ fn docker(info: &GetInfoResponse, containers: &[ContainerSummary], images: usize
         "ContainersPaused": in_state(&[Paused]),
         "ContainersStopped": in_state(&[Created, Exited]),
         "Images": images,
-        // By the names that Docker has for the same.
+        // Use Docker's names for the equivalent drivers.
         "Driver": "overlay2",
         "LoggingDriver": "json-file",
         "CgroupDriver": "cgroupfs",
@@ -81,7 +81,7 @@ fn docker(info: &GetInfoResponse, containers: &[ContainerSummary], images: usize
         "MemTotal": resources.memory_bytes,
         "OperatingSystem": host.operating_system,
         "OSType": platform.os,
-        // Here, and not in "version", Docker has the kernel's name.
+        // Docker reports the kernel's architecture name here, unlike in `version`.
         "Architecture": match platform.architecture.as_str() {
             "amd64" => "x86_64",
             "arm64" => "aarch64",
@@ -116,7 +116,8 @@ pub(super) async fn info(client: &mut Client, look: &Look) -> anyhow::Result<Exi
     Ok(ExitCode::SUCCESS)
 }
 
-/// In the lines of `docker info`, as scripts look for them, with what Shoal has beside it.
+/// Formats the text output with the lines of `docker info`, which scripts parse, plus Shoal's own
+/// fields.
 fn page(shown: &Value, info: &GetInfoResponse) -> String {
     let of = |name: &str| shown.get(name).map(ToString::to_string).unwrap_or_default();
     let host = info.description.clone().unwrap_or_default();
@@ -163,7 +164,7 @@ fn page(shown: &Value, info: &GetInfoResponse) -> String {
     format!("Client:\n Version: {own}\n\nServer:\n Containers: {}\n{lines}", of("Containers"))
 }
 
-/// As the agent was told.
+/// Formats generic resources in the syntax of the agent's configuration.
 fn declared(resources: &[GenericResource]) -> String {
     let mut words = Vec::new();
     for GenericResource { kind, count, names } in resources {
@@ -183,7 +184,7 @@ mod tests {
     use crate::template::Template;
 
     #[test]
-    fn scripts_find_the_lines_and_fields_of_docker() {
+    fn output_has_docker_lines_and_fields() {
         let state = |status: ContainerStatus| ContainerSummary {
             state: Some(ContainerStateInfo { status: status.into(), ..Default::default() }),
             ..ContainerSummary::default()

@@ -1,4 +1,5 @@
-//! `ctl inspect` and its like: things as JSON in Docker's shape, or by a template.
+//! Shared implementation of the `inspect` commands, which print objects as Docker-compatible JSON
+//! or through a template.
 
 mod find;
 
@@ -17,7 +18,8 @@ use crate::template::Template;
 use crate::ui::batch::Outcome;
 use crate::ui::output;
 
-/// Show all that is known of containers, images, networks, volumes, services, tasks, nodes, secrets or configs.
+/// Display detailed information on containers, images, networks, volumes, services, tasks, nodes,
+/// secrets or configs.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  ctl inspect web\n  ctl inspect -f '{{.State.Status}} {{.NetworkSettings.IPAddress}}' web db\n  ctl inspect --type volume data"
@@ -25,19 +27,19 @@ use crate::ui::output;
 pub(crate) struct Inspect {
     #[command(flatten)]
     look: Look,
-    /// What it is [default: the first that has the name]
+    /// Only inspect objects of this type [default: the first type with a match]
     #[arg(long, value_enum)]
     r#type: Option<Kind>,
-    /// Of containers, also how much their files take
+    /// Display total file sizes for containers
     #[arg(short, long)]
     size: bool,
-    /// By name, id, or the beginning of an id
+    /// Names, IDs or ID prefixes
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
 }
 
 impl Inspect {
-    /// `kind`: what it is unless somebody says otherwise.
+    /// Inspects the named objects. `kind` applies unless `--type` is given.
     pub(crate) async fn run(
         self,
         client: &mut Client,
@@ -47,12 +49,12 @@ impl Inspect {
     }
 }
 
-/// Things of one kind.
+/// Options for inspecting objects of one type.
 #[derive(Debug, Args)]
 pub(crate) struct Named {
     #[command(flatten)]
     look: Look,
-    /// By name, id, or the beginning of an id
+    /// Names, IDs or ID prefixes
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
 }
@@ -63,7 +65,7 @@ impl Named {
     }
 }
 
-/// Shows those that are there, and fails when one is not.
+/// Prints the objects that exist and returns a failure code if any is missing.
 pub(crate) async fn all(
     client: &mut Client,
     kind: Option<Kind>,
@@ -84,11 +86,11 @@ pub(crate) async fn all(
     Ok(outcome.code)
 }
 
-/// What is shown of things, and how.
+/// The `--format` option of the `inspect` commands.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Look {
-    /// json: on one line; api: all that is known, with the names of the gRPC API; or a template, once for each:
-    /// '{{.Name}}' [default: JSON in Docker's shape]
+    /// Output format: json (one line), api (all fields, with gRPC names), or a template such as
+    /// '{{.Name}}' [default: Docker-compatible JSON]
     #[arg(short, long, value_parser = Form::parse)]
     format: Option<Form>,
 }
@@ -110,22 +112,22 @@ impl Form {
     }
 }
 
-/// One thing.
+/// An inspected object in both output representations.
 #[derive(Debug)]
 pub(crate) struct Found {
-    /// In Docker's shape.
+    /// Docker-compatible representation.
     pub(crate) shown: Value,
-    /// As the gRPC API has it.
+    /// gRPC API representation.
     pub(crate) api: Json,
 }
 
 impl Look {
-    /// Whether nobody has said how.
+    /// Returns whether `--format` was omitted.
     pub(crate) fn is_usual(&self) -> bool {
         self.format.is_none()
     }
 
-    /// Whether the thing has what the template asks for.
+    /// Returns whether the template, if any, renders successfully for the object.
     fn suits(&self, one: &Found) -> bool {
         match &self.format {
             Some(Form::Template(template)) => template.render(&one.shown).is_ok(),
@@ -133,10 +135,11 @@ impl Look {
         }
     }
 
-    /// An array of them, or of each what the template makes.
+    /// Prints the objects as a JSON array, or renders the template for each.
     ///
     /// # Errors
-    /// The template asks for what there is not, or it can't be written.
+    ///
+    /// Returns an error if the template refers to a missing field or writing fails.
     pub(crate) fn print(&self, found: Vec<Found>) -> anyhow::Result<()> {
         let shown = || found.iter().map(|one| one.shown.to_json()).collect::<Json>();
         match &self.format {
@@ -147,7 +150,7 @@ impl Look {
         }
     }
 
-    /// One that there always is, such as what `info` shows.
+    /// Prints a singleton object, such as the output of `info`, without an array.
     pub(crate) fn print_one(&self, one: &Found) -> anyhow::Result<()> {
         match &self.format {
             Some(Form::Template(template)) => made(template, one),
@@ -161,7 +164,8 @@ fn made(template: &Template, one: &Found) -> anyhow::Result<()> {
     output::raw_line(template.render(&one.shown).map_err(anyhow::Error::msg)?)
 }
 
-/// A line of each, whatever is wrong with others; an empty one where there is none, as in Docker.
+/// Renders one line per object and then returns the first error. Prints an empty line if nothing
+/// renders, as Docker does.
 fn lines(template: &Template, found: &[Found]) -> anyhow::Result<()> {
     let made: Vec<_> = found.iter().map(|one| template.render(&one.shown)).collect();
     made.iter().flatten().try_for_each(output::raw_line)?;
@@ -172,7 +176,7 @@ fn lines(template: &Template, found: &[Found]) -> anyhow::Result<()> {
     wrong.map_or(Ok(()), |error| Err(anyhow::Error::msg(error)))
 }
 
-/// Four spaces, as scripts have known it for years.
+/// Pretty-prints JSON with Docker's four-space indentation, which scripts rely on.
 fn document(value: &Json) -> anyhow::Result<()> {
     let mut text = Vec::new();
     let pretty = PrettyFormatter::with_indent(b"    ");
@@ -187,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_template_tells_what_it_is_for() {
+    fn template_applies_only_to_matching_object() {
         let container = Found { shown: object! { "Id": "a" }, api: Json::Null };
         let look = |text: &str| Look { format: Some(Form::parse(text).unwrap()) };
         assert!(look("{{.Id}}").suits(&container) && look("json").suits(&container));

@@ -1,4 +1,4 @@
-//! `ctl login` and `ctl logout`.
+//! Implements `ctl login` and `ctl logout`.
 
 use std::io::{self, IsTerminal as _, Read as _};
 use std::process::ExitCode;
@@ -18,38 +18,39 @@ use crate::client::Client;
 use crate::host::credentials;
 use crate::ui::output;
 
-/// Log in at a registry, so that its images can be had.
+/// Log in to a registry.
 ///
-/// The login is kept where Docker keeps it, and goes along with what you ask for. With --cluster the managers
-/// keep it, encrypted, for all nodes, also those that join later: services' tasks then have their images by it. Root
-/// on any node can use it: take one that may only pull.
+/// Credentials are stored in Docker's credential store and sent with your requests. With --cluster,
+/// the managers store them encrypted, and all current and future nodes use them to pull service
+/// images. Root on any node can use cluster credentials, so prefer an account with pull-only
+/// access.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  ctl login registry.lan:5000\n  ctl login -u ann --password-stdin registry.lan:5000 <password.txt\n  ctl login --cluster registry.lan:5000"
 )]
 pub(crate) struct Login {
-    /// The registry: HOST[:PORT] [default: docker.io]
+    /// Registry address (HOST[:PORT]) [default: docker.io]
     registry: Option<String>,
-    /// For all nodes of the cluster
+    /// Store the credentials for all nodes in the cluster
     #[arg(long)]
     cluster: bool,
-    /// Your name there
+    /// Username
     #[arg(short, long)]
     username: Option<String>,
     /// Take the password from standard input
     #[arg(long, requires = "username")]
     password_stdin: bool,
-    /// The password; others on this host may see it here
+    /// Password (visible to other users on this host; prefer --password-stdin)
     #[arg(short, long, conflicts_with = "password_stdin")]
     password: Option<String>,
 }
 
-/// Forget the login at a registry.
+/// Log out from a registry.
 #[derive(Debug, Args)]
 pub(crate) struct Logout {
-    /// The registry: HOST[:PORT] [default: docker.io]
+    /// Registry address (HOST[:PORT]) [default: docker.io]
     registry: Option<String>,
-    /// That of all nodes of the cluster
+    /// Remove the cluster-wide credentials
     #[arg(long)]
     cluster: bool,
 }
@@ -71,7 +72,7 @@ pub(super) async fn login(client: &mut Client, args: Login) -> anyhow::Result<Ex
     };
     let password = password(args.password, args.password_stdin)?;
     if username.is_empty() || password.is_empty() {
-        bail!("a login needs a user name and a password");
+        bail!("a username and a password are required");
     }
     let login = RegistryLogin { registry, username, password, ..RegistryLogin::default() };
     client.images.check_login(CheckLoginRequest { login: Some(login.clone()) }).await?;
@@ -79,16 +80,18 @@ pub(super) async fn login(client: &mut Client, args: Login) -> anyhow::Result<Ex
         keep_for_all(client, &login).await?;
     } else if let Some(path) = credentials::keep(&login)? {
         output::note(format!(
-            "The password is in {} as it is, for you alone to read; a credential helper would encrypt it.",
+            "Your password is stored unencrypted in {}, readable only by you. Configure a \
+             credential helper to encrypt it.",
             path.display()
         ));
     }
-    // As Docker says it.
+    // Matches Docker's output.
     output::line("Login Succeeded")?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Whether the login that the user has is still good: then there is nothing to ask for, as in Docker.
+/// Returns whether the stored credentials are still valid. If so, no prompt is needed, as in
+/// Docker.
 async fn is_logged_in(client: &mut Client, registry: &str) -> bool {
     let Some(login) = credentials::find(registry).ok().flatten() else { return false };
     output::note("Authenticating with existing credentials...");
@@ -99,20 +102,20 @@ async fn is_logged_in(client: &mut Client, registry: &str) -> bool {
     checked.is_ok()
 }
 
-/// The one that was given, that on standard input, or what is typed.
+/// Returns the password from the flag, from stdin or from a prompt.
 pub(super) fn password(given: Option<String>, is_on_input: bool) -> anyhow::Result<String> {
     match given {
         Some(password) => Ok(password),
         None if is_on_input => {
             let mut text = String::new();
-            io::stdin().read_to_string(&mut text).context("no password can be read")?;
+            io::stdin().read_to_string(&mut text).context("cannot read the password from standard input")?;
             Ok(text.trim_end_matches(['\n', '\r']).to_owned())
         }
         None => ask_for_password(),
     }
 }
 
-/// A new version of the one that there is, which no service is updated by.
+/// Creates or updates the cluster-wide credentials. This does not trigger service updates.
 async fn keep_for_all(client: &mut Client, login: &RegistryLogin) -> anyhow::Result<()> {
     let (kind, data) = (PayloadKind::Login.into(), login.encode_to_vec());
     let request = UpdatePayloadRequest {
@@ -139,16 +142,16 @@ pub(super) async fn logout(client: &mut Client, args: Logout) -> anyhow::Result<
         let (kind, payload) = (PayloadKind::Login.into(), registry.clone());
         client.control.remove_payload(RemovePayloadRequest { kind, payload }).await?;
     } else if !credentials::forget(&registry)? {
-        output::note(format!("Not logged in at {registry}"));
+        output::note(format!("Not logged in to {registry}"));
         return Ok(ExitCode::SUCCESS);
     }
-    output::line(format!("Removing login at {registry}"))?;
+    output::line(format!("Removing login credentials for {registry}"))?;
     Ok(ExitCode::SUCCESS)
 }
 
 fn ask_for_name(registry: &str) -> anyhow::Result<String> {
     if !io::stdin().is_terminal() {
-        bail!("there is no terminal to ask on; give -u/--username and --password-stdin");
+        bail!("cannot prompt without a terminal; use -u/--username and --password-stdin");
     }
     let known = credentials::find(registry).ok().flatten().map(|login| login.username);
     let known = known.filter(|name| !name.is_empty()).unwrap_or_default();
@@ -159,10 +162,10 @@ fn ask_for_name(registry: &str) -> anyhow::Result<String> {
     Ok(if line.trim().is_empty() { known } else { line.trim().to_owned() })
 }
 
-/// Nothing of it is shown.
+/// Prompts for a password without echoing it.
 fn ask_for_password() -> anyhow::Result<String> {
     if !io::stdin().is_terminal() {
-        bail!("there is no terminal to ask on; give --password-stdin");
+        bail!("cannot prompt without a terminal; use --password-stdin");
     }
     output::ask("Password: ")?;
     let typed = {
@@ -173,7 +176,7 @@ fn ask_for_password() -> anyhow::Result<String> {
     typed?.ok_or_else(|| anyhow::anyhow!("interrupted"))
 }
 
-/// A line as it is typed at a terminal that does nothing by itself; none after ^C.
+/// Reads a line from a raw-mode terminal, handling the erase keys. Returns `None` on Ctrl-C.
 fn typed(keys: impl Iterator<Item = io::Result<u8>>) -> anyhow::Result<Option<String>> {
     const INTERRUPT: u8 = 3;
     const END: u8 = 4;
@@ -184,13 +187,13 @@ fn typed(keys: impl Iterator<Item = io::Result<u8>>) -> anyhow::Result<Option<St
             INTERRUPT => return Ok(None),
             b'\r' | b'\n' | END => break,
             ERASE_LINE => bytes.clear(),
-            // Backspace takes a whole letter away.
+            // Backspace removes a whole UTF-8 character.
             8 | 127 => while bytes.pop().is_some_and(|byte: u8| byte & 0xc0 == 0x80) {},
             byte => bytes.push(byte),
         }
     }
     Ok(Some(
-        String::from_utf8(bytes).map_err(|_| anyhow::anyhow!("the password is no UTF-8 text"))?,
+        String::from_utf8(bytes).map_err(|_| anyhow::anyhow!("the password is not valid UTF-8"))?,
     ))
 }
 
@@ -199,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_is_typed_with_corrections() {
+    fn password_input_handles_erase_keys() {
         let line = |keys: &str| typed(keys.bytes().map(Ok)).unwrap();
         assert_eq!(line("abc\rrest").as_deref(), Some("abc"));
         assert_eq!(line("wrong\u{15}gö\u{7f}ood\n").as_deref(), Some("good"));

@@ -1,4 +1,4 @@
-//! `ctl stack logs` and `ctl service logs`.
+//! Implements `ctl stack logs` and `ctl service logs`.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
@@ -15,45 +15,45 @@ use crate::client::Client;
 use crate::stream_resume::{GAP, Place, Resume, ask_again, is_broken};
 use crate::ui::{output, time};
 
-/// Which part of the logs.
+/// Options for selecting and formatting task logs.
 #[derive(Debug, Args)]
 pub(crate) struct LogArgs {
-    /// Go on as lines are written, until interrupted
+    /// Follow log output
     #[arg(short, long)]
     follow: bool,
-    /// Lines from the end of each task's log, or "all"
+    /// Number of lines to show from the end of each task's log, or "all"
     #[arg(short = 'n', long, default_value = "all", value_parser = tail, allow_hyphen_values = true)]
     tail: i64,
-    /// Show when each line was written
+    /// Show timestamps
     #[arg(short, long)]
     timestamps: bool,
-    /// Lines not older than this: a time (2026-01-31T12:00:00Z) or an age (10m)
+    /// Show logs since a timestamp (e.g. "2026-01-31T12:00:00Z") or relative time (e.g. "10m")
     #[arg(long, value_parser = time::since)]
     since: Option<Timestamp>,
-    /// Lines not newer than this: a time or an age
+    /// Show logs before a timestamp or relative time
     #[arg(long, value_parser = time::parse)]
     until: Option<Timestamp>,
-    /// Don't show which task each line is from
+    /// Do not prefix lines with the task name
     #[arg(long, visible_alias = "raw")]
     no_task: bool,
-    /// No colours, also on a terminal
+    /// Disable colored output
     #[arg(long)]
     no_color: bool,
-    /// Show the labels and variables that the logs' options name: --log-opt labels=…,env=…
+    /// Show the labels and environment variables selected with --log-opt labels=…,env=…
     #[arg(long)]
     details: bool,
-    /// Show ids of tasks instead of their names
+    /// Show task IDs instead of names
     #[arg(long)]
     no_resolve: bool,
-    /// Show no ids behind the names, which is so anyway
+    /// Ignored; task IDs are never appended to names
     #[arg(long, hide = true)]
     no_task_ids: bool,
-    /// Cut nothing, which is so anyway
+    /// Ignored; output is never truncated
     #[arg(long, hide = true)]
     no_trunc: bool,
 }
 
-/// What `--details` shows before each line, by the services' names.
+/// The `--details` prefix of each service, keyed by service name.
 type Details = BTreeMap<String, String>;
 
 async fn details(client: &mut Client, request: &LogsRequest) -> anyhow::Result<Details> {
@@ -69,13 +69,14 @@ async fn details(client: &mut Client, request: &LogsRequest) -> anyhow::Result<D
     Ok(specs.map(shown).collect())
 }
 
-/// `a=1,b=2`, as Docker writes them: with escapes as in a URL, so that values part nothing.
+/// Formats attributes as `a=1,b=2`. As in Docker, they are URL-encoded so that values cannot
+/// contain separators.
 pub(super) fn attributes(told: &BTreeMap<String, String>) -> String {
     let pairs = told.iter().map(|(name, value)| format!("{}={}", escaped(name), escaped(value)));
     pairs.collect::<Vec<_>>().join(",")
 }
 
-/// As Go's url.QueryEscape.
+/// Escapes `text` like Go's `url.QueryEscape`.
 fn escaped(text: &str) -> String {
     let one = |byte: u8| match byte {
         b' ' => "+".to_owned(),
@@ -127,7 +128,7 @@ pub(super) async fn show(
             }
             Ok(None) if !follow => return Ok(code),
             Err(status) if !(follow && is_broken(&status)) => return Err(status.into()),
-            // What is followed has no end but the agent's.
+            // A followed stream closes only when the agent stops, so reconnect.
             Ok(None) | Err(_) => {
                 if let Some(since) = resume.begin_again()
                     && let Some(options) = &mut request.options
@@ -152,7 +153,7 @@ fn print(entry: &LogEntry, args: &LogArgs, details: &Details) -> io::Result<()> 
             false => output::harmless(format_args!("{}.{}", entry.service_name, entry.slot)),
         };
         if io::stdout().is_terminal() && !args.no_color && std::env::var_os("NO_COLOR").is_none() {
-            // One of six colours for each slot.
+            // Pick one of six colors by slot.
             let colour = 31 + entry.slot % 6;
             line.extend(format!("\x1b[{colour}m{name} |\x1b[0m ").bytes());
         } else {
@@ -160,12 +161,12 @@ fn print(entry: &LogEntry, args: &LogArgs, details: &Details) -> io::Result<()> 
         }
     }
     let head = before(entry, line, args.timestamps, details.get(&entry.service_name));
-    // A node can put several lines in one entry: none of them is to pass for another task's.
+    // Prefix every line, so that a node cannot forge another task's output with embedded newlines.
     let mut lines = entry.line.split(|byte| *byte == b'\n');
     lines.try_for_each(|line| write(entry.stream(), &[&head, line, b"\n"].concat()))
 }
 
-/// What stands before an entry's text.
+/// Builds a line prefix by appending the optional timestamp and details to `head`.
 pub(super) fn before(
     entry: &LogEntry,
     head: Vec<u8>,
@@ -182,7 +183,7 @@ pub(super) fn before(
     line
 }
 
-/// Writes to where the container has written.
+/// Writes to stdout or stderr, matching the container's stream.
 pub(super) fn write(stream: LogStream, bytes: &[u8]) -> io::Result<()> {
     match stream {
         LogStream::Stdout => io::stdout().write_all(bytes),
@@ -195,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn details_are_written_as_dockers() {
+    fn details_match_docker_format() {
         let told = [("team", "a b"), ("list", "1,2")].map(|(a, b)| (a.to_owned(), b.to_owned()));
         assert_eq!(attributes(&told.into()), "list=1%2C2,team=a+b");
     }

@@ -1,4 +1,4 @@
-//! `ctl network`.
+//! Implements the `ctl network` subcommands.
 
 mod ls;
 
@@ -28,53 +28,53 @@ use crate::ui::output;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make a network that spans all nodes
+    /// Create a network that spans all nodes
     Create(Create),
-    /// List the networks
+    /// List networks
     #[command(visible_alias = "list")]
     Ls(ls::Ls),
-    /// Show all that is known of networks and who has which address, as JSON
+    /// Display detailed information on networks, including allocated addresses
     Inspect(Inspect),
-    /// Remove networks that nothing uses
+    /// Remove one or more unused networks
     #[command(visible_alias = "remove")]
     Rm {
-        /// The networks
+        /// Network names or IDs
         #[arg(required = true, value_parser = NonEmptyStringValueParser::new())]
         networks: Vec<String>,
-        /// What is not there is no failure
+        /// Do not fail if a network does not exist
         #[arg(short, long)]
         force: bool,
     },
-    /// Put a container of this node on a network, at once when it runs
+    /// Connect a container on this node to a network
     Connect(Connect),
-    /// Take a container of this node off a network
+    /// Disconnect a container on this node from a network
     Disconnect {
-        /// The network
+        /// Network name or ID
         network: String,
-        /// The container
+        /// Container name or ID
         container: String,
-        /// What is not there is no failure
+        /// Do not fail if the network or container does not exist
         #[arg(short, long)]
         force: bool,
     },
-    /// Remove all networks of no stack that nothing uses
+    /// Remove all unused networks that do not belong to a stack
     Prune(Prune),
 }
 
-/// Which are shown.
+/// Options for `ctl network inspect`.
 #[derive(Debug, Args)]
 pub(crate) struct Inspect {
     #[command(flatten)]
     named: inspect::Named,
-    /// Show who is on them, which is so anyway
+    /// Ignored; endpoints are always shown
     #[arg(short, long, hide = true)]
     verbose: bool,
 }
 
-/// Which go.
+/// Options for `ctl network prune`.
 #[derive(Debug, Args)]
 pub(crate) struct Prune {
-    /// Don't ask
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     force: bool,
     #[command(flatten)]
@@ -83,22 +83,22 @@ pub(crate) struct Prune {
 
 #[derive(Debug, Args)]
 pub(crate) struct Connect {
-    /// Further names of the container there
+    /// Add a network-scoped alias for the container
     #[arg(long, value_name = "ALIAS", value_delimiter = ',')]
     alias: Vec<String>,
-    /// Its address there [default: a free one]
+    /// IPv4 address [default: a free address]
     #[arg(long, value_name = "ADDRESS", default_value = "", hide_default_value = true)]
     ip: String,
-    /// Its IPv6 address there, which goes with the other; instead of --ip, or to make sure of it
+    /// IPv6 address. It determines the paired IPv4 address and must match --ip if both are set
     #[arg(long, value_name = "ADDRESS", default_value = "", hide_default_value = true)]
     ip6: String,
-    /// Its hardware address there [default: made of the address]
+    /// MAC address [default: derived from the IP address]
     #[arg(long, value_name = "MAC", default_value = "", hide_default_value = true)]
     mac_address: String,
-    /// Further address there, which nobody else is told of
+    /// Add a link-local address, which is not advertised to other containers
     #[arg(long, value_name = "ADDRESS")]
     link_local_ip: Vec<IpAddr>,
-    /// Its default route goes by the network with the highest [default: 0]
+    /// Gateway priority; the network with the highest value provides the default route [default: 0]
     #[arg(
         long,
         value_name = "NUMBER",
@@ -107,12 +107,13 @@ pub(crate) struct Connect {
         allow_hyphen_values = true
     )]
     gw_priority: i32,
-    /// Of its interface there: com.docker.network.endpoint.ifname=NAME, or .sysctls=NAME=VALUE,…
+    /// Interface option: com.docker.network.endpoint.ifname=NAME or
+    /// com.docker.network.endpoint.sysctls=NAME=VALUE,…
     #[arg(long, value_name = "NAME=VALUE")]
     driver_opt: Vec<String>,
-    /// The network
+    /// Network name or ID
     network: String,
-    /// The container
+    /// Container name or ID
     container: String,
 }
 
@@ -120,34 +121,33 @@ pub(crate) struct Connect {
 pub(crate) struct Create {
     /// Name of the network
     name: String,
-    /// Its addresses, such as 10.1.0.0/24 [default: a free range of the cluster's]; with --ipv6 a
-    /// second one says those of IPv6, such as fd00:1::/64
+    /// Subnet in CIDR format (e.g. 10.1.0.0/24); with --ipv6, repeat for IPv6 (e.g. fd00:1::/64)
+    /// [default: allocated from the cluster's pool]
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     subnet: Vec<String>,
-    /// The nodes' address on it [default: the first]; with --ipv6 the IPv6 address that goes with it
-    /// may be given too
+    /// Gateway address; with --ipv6, repeat for IPv6 [default: the subnet's first address]
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     gateway: Vec<String>,
-    /// There is always IPv4
+    /// Ignored; IPv4 is always enabled
     #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = ["true"])]
     ipv4: Option<String>,
-    /// IPv6 beside IPv4: each address has a second one, in the same place of the IPv6 range
+    /// Enable IPv6. Each IPv4 address is paired with the IPv6 address at the same subnet offset
     #[arg(long)]
     ipv6: bool,
-    /// Part of the subnet that addresses are given from [default: all of it]
+    /// Allocate container addresses from a sub-range [default: the entire subnet]
     #[arg(long, value_name = "CIDR", default_value = "", hide_default_value = true)]
     ip_range: String,
-    /// Address of the subnet that is never given: NAME=ADDRESS
+    /// Reserve an address so that it is never allocated
     #[arg(long, value_name = "NAME=ADDRESS", value_parser = reserved)]
     aux_address: Vec<(String, String)>,
-    /// Option: com.docker.network.driver.mtu=BYTES, or mtu=BYTES; the interfaces have less where
-    /// the way between the nodes takes less
+    /// Set the MTU (com.docker.network.driver.mtu=BYTES or mtu=BYTES). It is lowered if the path
+    /// between nodes requires it
     #[arg(short = 'o', long = "opt", value_name = "NAME=VALUE", value_parser = option)]
     mtu: Option<u32>,
-    /// No way out of the network
+    /// Block external connectivity
     #[arg(long)]
     internal: bool,
-    /// Single containers may be on it; false: services alone
+    /// Allow standalone containers to attach
     #[arg(
         long,
         value_name = "BOOL",
@@ -158,10 +158,10 @@ pub(crate) struct Create {
         action = clap::ArgAction::Set
     )]
     attachable: bool,
-    /// Label: NAME=VALUE
+    /// Set a label on the network (NAME=VALUE)
     #[arg(long)]
     label: Vec<String>,
-    /// There is one kind of network; overlay and bridge are taken for it
+    /// Network driver; overlay and bridge are equivalent
     #[arg(short, long, value_parser = ["overlay", "bridge"], hide = true)]
     driver: Option<String>,
 }
@@ -203,7 +203,7 @@ impl Create {
 
 fn option(text: &str) -> Result<u32, MtuError> {
     let (name, value) = text.split_once('=').unwrap_or((text, ""));
-    // Whether it is for IPv6 too is another option's to say.
+    // The IPv6 minimum is checked later, once `--ipv6` is known.
     mtu::of_option(name, value, false)
 }
 
@@ -212,11 +212,11 @@ fn reserved(text: &str) -> Result<(String, String), String> {
         Some((name, address)) if address.parse::<Ipv4Addr>().is_ok() => {
             Ok((name.to_owned(), address.to_owned()))
         }
-        _ => Err("want NAME=ADDRESS, with an IPv4 address".to_owned()),
+        _ => Err("expected NAME=ADDRESS, with an IPv4 address".to_owned()),
     }
 }
 
-/// The one for IPv4 and the one for IPv6; each may be missing, and is empty then.
+/// Splits a repeated option into its IPv4 and IPv6 values. A missing value is empty.
 fn by_family(option: &str, given: Vec<String>) -> anyhow::Result<(String, String)> {
     let (mut first, mut second) = (String::new(), String::new());
     for text in given {
@@ -225,7 +225,7 @@ fn by_family(option: &str, given: Vec<String>) -> anyhow::Result<(String, String
             false => (&mut first, "IPv4"),
         };
         if !own.is_empty() {
-            bail!("{option} {own} and {option} {text}: a network has one for {family}");
+            bail!("{option} {own} and {option} {text}: only one {family} value is allowed");
         }
         *own = text;
     }
@@ -270,7 +270,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
 }
 
 async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<()> {
-    match args.force || confirm("all networks of no stack that nothing uses")? {
+    match args.force || confirm("all unused networks that do not belong to a stack")? {
         true => remove_unused(client, &args.only).await,
         false => Ok(()),
     }
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subnet_is_for_the_family_that_it_is_of() {
+    fn assigns_subnets_by_address_family() {
         for (words, subnet, subnet6, gateway) in [
             ("", "", "", ""),
             ("--subnet 10.1.0.0/24 --gateway 10.1.0.9", "10.1.0.0/24", "", "10.1.0.9"),
@@ -330,7 +330,7 @@ mod tests {
                 "fd00:1::/64",
                 "10.1.0.9",
             ),
-            // The managers say what is wrong with it.
+            // The managers validate the subnet.
             ("--subnet ten", "ten", "", ""),
         ] {
             let spec = spec(words).unwrap();
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn an_mtu_and_what_of_the_subnet_is_given_are_asked_for() {
+    fn parses_mtu_and_ip_range() {
         for (words, mtu) in [
             ("", 0),
             ("-o com.docker.network.driver.mtu=1400", 1400),
@@ -356,13 +356,13 @@ mod tests {
         assert_eq!(made.aux_addresses.get("b").map(String::as_str), Some("10.9.0.6"));
         assert_eq!(made.aux_addresses.len(), 2);
         for (words, said) in [
-            ("--opt encrypted", "can't be encrypted yet"),
-            ("--opt mtu=100", "100 is not from 576 to 65535"),
+            ("--opt encrypted", "cannot be encrypted yet"),
+            ("--opt mtu=100", "100 must be between 576 and 65535"),
             ("--opt mtu", "\"\" is not a number of bytes"),
             ("--opt mtu=1000 --ipv6", "--opt: 1000 is too small for IPv6, which needs 1280"),
             ("--ip-range 10.9.5.0/24", "--ip-range: 10.9.5.0/24 needs an IPv4 subnet"),
-            ("--aux-address 10.9.0.5", "want NAME=ADDRESS"),
-            ("--aux-address a=b", "want NAME=ADDRESS"),
+            ("--aux-address 10.9.0.5", "expected NAME=ADDRESS"),
+            ("--aux-address a=b", "expected NAME=ADDRESS"),
         ] {
             let error = spec(words).unwrap_err().to_string();
             assert!(error.contains(said), "{words}: {error}");
@@ -370,21 +370,21 @@ mod tests {
     }
 
     #[test]
-    fn what_can_not_be_is_said_with_the_option() {
+    fn errors_name_the_option() {
         for (words, said) in [
             ("--subnet fd00:1::/64", "--subnet fd00:1::/64 has no effect without --ipv6"),
             ("--gateway fd00:1::1", "--gateway fd00:1::1 has no effect without --ipv6"),
             (
                 "--ipv6 --subnet fd00:1::/64 --subnet fd00:2::/64",
-                "--subnet fd00:1::/64 and --subnet fd00:2::/64: a network has one for IPv6",
+                "--subnet fd00:1::/64 and --subnet fd00:2::/64: only one IPv6 value is allowed",
             ),
             (
                 "--subnet 10.1.0.0/24 --subnet 10.2.0.0/24",
-                "--subnet 10.1.0.0/24 and --subnet 10.2.0.0/24: a network has one for IPv4",
+                "--subnet 10.1.0.0/24 and --subnet 10.2.0.0/24: only one IPv4 value is allowed",
             ),
-            ("--ipv6 --subnet fe80::/64", "--subnet: fe80::/64 has link-local addresses"),
-            ("--ipv6 --subnet fd00:1::/64 --gateway fd00:1::2", "--gateway: fd00:1::2 does not go"),
-            ("--ipv6 --gateway fd00:1::1", "--gateway: fd00:1::1 has no subnet"),
+            ("--ipv6 --subnet fe80::/64", "--subnet: subnet fe80::/64 includes link-local addresses"),
+            ("--ipv6 --subnet fd00:1::/64 --gateway fd00:1::2", "--gateway: gateway fd00:1::2 does not correspond"),
+            ("--ipv6 --gateway fd00:1::1", "--gateway: gateway fd00:1::1 has no subnet"),
         ] {
             let error = spec(words).unwrap_err().to_string();
             assert!(error.starts_with(said), "{words}: {error}");

@@ -1,4 +1,4 @@
-//! `ctl node`.
+//! Implements the `ctl node` subcommands.
 
 mod pretty;
 
@@ -26,64 +26,64 @@ use crate::ui::output;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List the nodes
+    /// List nodes
     #[command(visible_alias = "list")]
     Ls(Ls),
-    /// Show all that is known of nodes, as JSON
+    /// Display detailed information on one or more nodes
     Inspect(Inspect),
-    /// List the tasks on nodes, with those that ended before
+    /// List current and past tasks on one or more nodes
     Ps(Ps),
-    /// Change whether a node takes tasks, and its labels
+    /// Update a node's availability, role or labels
     Update(Update),
-    /// Make nodes managers
+    /// Promote one or more nodes to manager
     Promote {
-        /// The nodes
+        /// Node names or IDs
         #[arg(required = true)]
         nodes: Vec<String>,
     },
-    /// Make managers workers; refused when too few managers would be left
+    /// Demote managers to workers, unless too few managers would remain
     Demote {
-        /// The nodes
+        /// Node names or IDs
         #[arg(required = true)]
         nodes: Vec<String>,
     },
-    /// Take nodes out of the cluster; their tasks are made anew elsewhere
+    /// Remove nodes from the cluster and reschedule their tasks
     #[command(visible_alias = "remove")]
     Rm {
-        /// The nodes
+        /// Node names or IDs
         #[arg(required = true)]
         nodes: Vec<String>,
-        /// Also those that are not down
+        /// Remove nodes even if they are not down
         #[arg(short, long)]
         force: bool,
     },
 }
 
-/// Which are shown, and how.
+/// Options for `ctl node inspect`.
 #[derive(Debug, Args)]
 pub(crate) struct Inspect {
     #[command(flatten)]
     look: inspect::Look,
-    /// The nodes; self is the one that answers
+    /// Node names or IDs, or "self" for the current node
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
-    /// For people, instead of JSON
+    /// Print the information in a human-readable format
     #[arg(long, conflicts_with = "format")]
     pretty: bool,
 }
 
-/// How nodes are listed.
+/// Options for `ctl node ls`.
 #[derive(Debug, Args)]
 pub(crate) struct Ls {
     #[command(flatten)]
     ids: Ids,
-    /// Only those that match: name=PREFIX, id=PREFIX, label=…[=…], role=worker|manager
+    /// Filter output: name=PREFIX, id=PREFIX, label=…[=…], role=worker|manager
     #[arg(short, long, value_name = "FILTER", value_parser = filter)]
     filter: Vec<Filter>,
 }
 
 fn filter(text: &str) -> Result<Filter, FilterError> {
-    // Swarm has labels of engines too, and calls those of nodes so.
+    // Swarm uses `node.label` to distinguish node labels from engine labels.
     let text = text.strip_prefix("node.").filter(|text| text.starts_with("label=")).unwrap_or(text);
     let filter = Filter::parse(text, &["name", "id", "label", "role"])?;
     if filter.key == "role" { filter.one_of(&["worker", "manager"]) } else { Ok(filter) }
@@ -102,7 +102,7 @@ fn matches(filters: &[Filter], node: &Node) -> bool {
 #[derive(Debug, Args)]
 #[command(after_help = tasks::EXAMPLES_OF_NODES)]
 pub(crate) struct Ps {
-    /// The nodes [default: the one that answers]
+    /// Node names or IDs [default: the current node]
     #[arg(value_name = "NODE")]
     nodes: Vec<String>,
     #[command(flatten)]
@@ -111,18 +111,19 @@ pub(crate) struct Ps {
 
 #[derive(Debug, Args)]
 pub(crate) struct Update {
-    /// The node
+    /// Node name or ID
     node: String,
-    /// active: takes tasks; pause: keeps those that it has; drain: gives all away
+    /// Node availability: active accepts tasks, pause accepts no new tasks, drain moves all tasks
+    /// away
     #[arg(long, value_enum)]
     availability: Option<Availability>,
-    /// worker or manager, as promote and demote do
+    /// Role of the node
     #[arg(long, value_enum)]
     role: Option<Role>,
-    /// Set a label: NAME=VALUE
+    /// Add or update a node label (NAME=VALUE)
     #[arg(long, value_name = "LABEL")]
     label_add: Vec<String>,
-    /// Take a label away
+    /// Remove a node label
     #[arg(long, value_name = "NAME")]
     label_rm: Vec<String>,
 }
@@ -188,10 +189,10 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
     }
 }
 
-/// What Docker calls the node that is asked.
+/// Docker's alias for the current node.
 const SELF: &str = "self";
 
-/// The id of the node that answers for its name "self"; other names are what they are.
+/// Resolves `self` to the current node's ID and returns other names unchanged.
 pub(super) async fn named(client: &mut Client, node: String) -> Result<String, Status> {
     match node.as_str() {
         SELF => Ok(client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id),
@@ -236,7 +237,7 @@ async fn set_role(
 fn labels(list: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
     let label = |text: &String| match text.split_once('=') {
         Some((name, value)) => Ok((name.to_owned(), value.to_owned())),
-        None => bail!("{text:?} is not a label; write it as NAME=VALUE"),
+        None => bail!("invalid label {text:?}: expected NAME=VALUE"),
     };
     list.iter().map(label).collect()
 }
@@ -255,7 +256,7 @@ async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
 const TABLE: Table<'_> = Table {
     heads: &[
         ("ID", "ID"),
-        // With a star at the node that answers, as in Docker.
+        // The ID with an asterisk for the current node, as in Docker.
         ("Identity", "ID"),
         ("Hostname", "NAME"),
         ("Condition", "STATUS"),
@@ -282,7 +283,7 @@ const TABLE: Table<'_> = Table {
     ],
 };
 
-/// `answering`: the id of the node that was asked.
+/// Builds a node's table row. `answering` is the ID of the current node.
 fn row(node: &Node, answering: &str) -> Row {
     let spec = node.spec.clone().unwrap_or_default();
     let status = node.status.clone().unwrap_or_default();
@@ -317,10 +318,10 @@ fn row(node: &Node, answering: &str) -> Row {
     Row::new(&node.id, fields)
 }
 
-/// `1.5 CPUs, 512MiB`
+/// Formats resources as `1.5 CPUs, 512MiB`.
 fn amounts(resources: Option<&Resources>) -> String {
     let Some(resources) = resources else { return String::new() };
-    // Hundredths are enough for people.
+    // Two decimal places are enough for display.
     let cpus = resources.nano_cpus as f64 / 1e9;
     let cpus = format!("{cpus:.2}");
     let cpus = cpus.trim_end_matches('0').trim_end_matches('.');

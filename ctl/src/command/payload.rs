@@ -1,4 +1,4 @@
-//! `ctl secret` and `ctl config`: what the two have in common, which is all but their words.
+//! Shared implementation of `ctl secret` and `ctl config`, which differ only in their help text.
 
 mod inspect;
 mod modify;

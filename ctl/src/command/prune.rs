@@ -1,4 +1,4 @@
-//! Which of the things that nothing uses go: `--filter` of the commands with `prune`.
+//! Filters and output shared by the `prune` commands.
 
 use std::process::ExitCode;
 
@@ -7,7 +7,7 @@ use shoal_proto::{ByteSize, Timestamp};
 
 use crate::ui::{output, time};
 
-/// What has gone of a kind, in Docker's words.
+/// Prints the removed objects of one kind in Docker's format.
 pub(super) fn section(kind: &str, gone: &[String]) -> anyhow::Result<()> {
     if gone.is_empty() {
         return Ok(());
@@ -30,15 +30,16 @@ pub(crate) fn report(
     Ok(if errors.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// The room that all of it took: the last line.
+/// Prints the final line with the total reclaimed space.
 pub(super) fn total(freed: u64) -> anyhow::Result<()> {
     output::line(format!("Total reclaimed space: {}", ByteSize(freed)))
 }
 
-/// All of them, unless somebody says otherwise.
+/// The `--filter` option of `prune` commands. Without filters, everything matches.
 #[derive(Debug, Clone, Default, Args)]
 pub(super) struct Only {
-    /// Only those that match: until=TIME (made before then; an age such as 24h), label=…[=…], label!=…[=…]
+    /// Provide filter values: until=TIME (created before a timestamp or relative time such as 24h),
+    /// label=…[=…], label!=…[=…]
     #[arg(long, value_name = "FILTER", value_parser = rule)]
     filter: Vec<Rule>,
 }
@@ -55,17 +56,17 @@ pub(super) fn rule(text: &str) -> Result<Rule, String> {
         Some(("until", time)) => time::parse(time).map(Rule::Until),
         Some(("label", label)) => Ok(Rule::Label(label.to_owned())),
         Some(("label!", label)) => Ok(Rule::NoLabel(label.to_owned())),
-        _ => Err(format!("the filter {text:?} is unknown; there are until=, label= and label!=")),
+        _ => Err(format!("unknown filter {text:?}; valid filters: until=, label= and label!=")),
     }
 }
 
 impl Only {
-    /// Adds further ones.
+    /// Appends filter rules.
     pub(super) fn add(&mut self, rules: &[Rule]) {
         self.filter.extend_from_slice(rules);
     }
 
-    /// The time before which they were made: of several the first.
+    /// Returns the earliest `until` cutoff, if any.
     pub(super) fn until(&self) -> Option<Timestamp> {
         let times = self.filter.iter().filter_map(|rule| match rule {
             Rule::Until(time) => Some(*time),
@@ -74,7 +75,7 @@ impl Only {
         times.min_by_key(order)
     }
 
-    /// The labels that they have.
+    /// Returns the label selectors that an object must match.
     pub(super) fn labels(&self) -> Vec<String> {
         let labels = self.filter.iter().filter_map(|rule| match rule {
             Rule::Label(label) => Some(label.clone()),
@@ -83,7 +84,7 @@ impl Only {
         labels.collect()
     }
 
-    /// The labels that they don't have.
+    /// Returns the label selectors that an object must not match.
     pub(super) fn without_labels(&self) -> Vec<String> {
         let labels = self.filter.iter().filter_map(|rule| match rule {
             Rule::NoLabel(label) => Some(label.clone()),

@@ -1,4 +1,4 @@
-//! `ctl registry`: the cluster's own registry.
+//! Implements `ctl registry`, which manages the cluster's built-in registry.
 
 mod user;
 
@@ -21,32 +21,32 @@ use crate::ui::{output, time};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List what the cluster's registry has: its tags, with the digests that they mean
+    /// List the tags and digests in the built-in registry
     #[command(
         visible_alias = "list",
         after_help = "Examples:\n  ctl push cluster/app:1\n  ctl registry ls app"
     )]
     Ls(Ls),
-    /// Take tags away, or with NAME@DIGEST what all of its tags mean
+    /// Remove tags, or use NAME@DIGEST to remove a manifest and all of its tags
     #[command(visible_alias = "remove")]
     Rm(Rm),
-    /// Remove what no tag and no service of the cluster, as it is or was, names any more
+    /// Remove manifests that no tag or service revision references
     Prune(Prune),
-    /// Who may use the registry from outside of the cluster
+    /// Manage users who can access the registry from outside the cluster
     #[command(subcommand)]
     User(user::Command),
 }
 
-/// How tags are listed.
+/// Options for `ctl registry ls`.
 #[derive(Debug, Args)]
 pub(crate) struct Ls {
     #[command(flatten)]
     ids: Ids,
-    /// Only those of this repository
+    /// Only list tags of this repository
     repository: Option<String>,
 }
 
-/// What goes.
+/// Options for `ctl registry rm`.
 #[derive(Debug, Args)]
 pub(crate) struct Rm {
     /// Tags: [cluster/]NAME[:TAG], or NAME@DIGEST
@@ -54,10 +54,10 @@ pub(crate) struct Rm {
     names: Vec<String>,
 }
 
-/// Whether it asks.
+/// Options for `ctl registry prune`.
 #[derive(Debug, Args)]
 pub(crate) struct Prune {
-    /// Don't ask
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     force: bool,
 }
@@ -71,7 +71,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
     }
 }
 
-/// As the registry has it: without its own name.
+/// Strips the `cluster/` prefix, giving the name as the registry stores it.
 fn own(name: &str) -> &str {
     name.strip_prefix(CLUSTER).and_then(|name| name.strip_prefix('/')).unwrap_or(name)
 }
@@ -107,7 +107,7 @@ fn row(tag: &PayloadSummary) -> Row {
     let payload = tag.payload.clone().unwrap_or_default();
     let pushed = payload.meta.and_then(|meta| meta.created_at);
     let (repository, version) = name(tag).split_once(':').unwrap_or_default();
-    // As everything else takes it.
+    // Show the name in the form that other commands accept.
     let repository = format!("{CLUSTER}/{repository}");
     let id = format!("{repository}:{version}");
     let fields = object! {
@@ -124,7 +124,7 @@ async fn rm(client: &mut Client, args: Rm) -> anyhow::Result<ExitCode> {
     for name in args.names {
         let payload = image_name::tagged(own(&name));
         if payload.contains('@') {
-            // Nothing is to mean what is gone.
+            // Remove the tags first so that none is left dangling.
             let request = ListPayloadsRequest { kind: PayloadKind::Tag.into() };
             let tags = client.control.list_payloads(request).await?.into_inner().payloads;
             for tag in tags.iter().filter(|tag| means(tag, &payload)) {
@@ -141,14 +141,14 @@ async fn rm(client: &mut Client, args: Rm) -> anyhow::Result<ExitCode> {
     Ok(outcome.code)
 }
 
-/// Whether a tag means a manifest: `NAME@DIGEST`.
+/// Returns whether `tag` points to `manifest`, given as `NAME@DIGEST`.
 fn means(tag: &PayloadSummary, manifest: &str) -> bool {
     let digest = tag.payload.as_ref().map(|payload| payload.data.as_slice()).unwrap_or_default();
     let repository = name(tag).split(':').next().unwrap_or_default();
     manifest.split_once('@') == Some((repository, &*String::from_utf8_lossy(digest)))
 }
 
-/// Returns what it was called.
+/// Removes a tag or manifest and returns its name.
 async fn remove(
     client: &mut Client,
     kind: PayloadKind,
@@ -159,7 +159,7 @@ async fn remove(
 }
 
 async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {
-    let what = "all that neither a tag of the cluster's registry nor a service names";
+    let what = "all manifests in the cluster's registry that no tag or service references";
     if !args.force && !confirm(what)? {
         return Ok(ExitCode::SUCCESS);
     }
@@ -167,6 +167,6 @@ async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {
     for name in &pruned.manifests {
         output::line(format!("Deleted: {CLUSTER}/{name}"))?;
     }
-    output::note("Their layers go within two hours.");
+    output::note("Unused layers will be deleted within two hours.");
     Ok(ExitCode::SUCCESS)
 }

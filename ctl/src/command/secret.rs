@@ -1,4 +1,4 @@
-//! `ctl secret`.
+//! Defines the `ctl secret` subcommands.
 
 use std::process::ExitCode;
 
@@ -10,24 +10,25 @@ use crate::client::Client;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make a secret of a file of 500 KiB at the most, and print its id
+    /// Create a secret from a file (up to 500 KiB) and print its ID
     #[command(
         after_help = "Examples:\n  ctl secret create db_key key.txt\n  openssl rand -hex 32 | ctl secret create db_key -\n  ctl service create --name db --secret db_key db:16"
     )]
     Create(payload::Create),
-    /// Give a secret new data, which is a new version: services that use it are updated to it; or
-    /// other labels
+    /// Update a secret's data or labels
+    ///
+    /// New data creates a new version, and services that use the secret are updated to it.
     #[command(
         after_help = "Examples:\n  ctl secret update db_key new.txt\n  openssl rand -hex 32 | ctl secret update db_key -\n  ctl secret update --label-add team=db db_key"
     )]
     Update(payload::Update),
-    /// List the secrets
+    /// List secrets
     #[command(
         visible_alias = "list",
         after_help = "Examples:\n  ctl secret ls\n  ctl secret ls -f label=team=db"
     )]
     Ls(payload::Ls),
-    /// Show all that is known of secrets but their data, as JSON or for people
+    /// Display detailed information on one or more secrets, excluding their data
     Inspect(payload::Inspect),
     /// Remove secrets that no service uses
     #[command(visible_alias = "remove")]

@@ -1,4 +1,4 @@
-//! `ctl service`.
+//! Defines and dispatches the `ctl service` subcommands.
 
 mod create;
 mod history;
@@ -32,46 +32,46 @@ use crate::ui::rollout_progress::until_gone;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make a service of an image, print its id and wait until it runs
+    /// Create a service, print its ID and wait until it is running
     Create(Late<create::Create>),
-    /// Change a service, and wait until its tasks are as asked for
+    /// Update a service and wait for it to converge
     Update(Late<update::Update>),
-    /// Replace all tasks of services by new ones, as their updates are configured, and wait until they run
+    /// Replace all tasks of one or more services with a rolling update
     Restart(update::Restart),
-    /// Make a service what it was before its last change, and wait until it is
+    /// Revert a service to its previous revision and wait for it to converge
     Rollback(rollback::Rollback),
-    /// Show what a service was, the newest revision first
+    /// Show a service's revisions, newest first
     History(history::History),
-    /// List the services
+    /// List services
     #[command(visible_alias = "list")]
     Ls(Ls),
-    /// List the tasks of services, with those that ended before
+    /// List the current and past tasks of one or more services
     #[command(after_help = tasks::EXAMPLES_OF_SERVICES)]
     Ps {
-        /// The services
+        /// Service names or IDs
         #[arg(required = true)]
         services: Vec<String>,
         #[command(flatten)]
         listing: TaskListing,
     },
-    /// Show the logs of a service's tasks, or of one task (SERVICE.SLOT or its id)
+    /// Fetch the logs of a service or task
     Logs {
-        /// The service or task
+        /// Service, or task (SERVICE.SLOT or task ID)
         service: String,
         #[command(flatten)]
         args: LogArgs,
     },
-    /// Give services another number of replicas, and wait until they run
+    /// Scale one or more services and wait for them to converge
     Scale(scale::Scale),
-    /// Show all that is known of services, as JSON or for people
+    /// Display detailed information on one or more services
     Inspect(inspect::Inspect),
-    /// Stop and remove services, and wait until they are gone
+    /// Remove one or more services and wait for the removal to finish
     #[command(visible_alias = "remove")]
     Rm {
-        /// The services
+        /// Service names or IDs
         #[arg(required = true)]
         services: Vec<String>,
-        /// Don't wait until they are gone
+        /// Do not wait for the removal to finish
         #[arg(short, long)]
         detach: bool,
     },
@@ -99,7 +99,8 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
     }
 }
 
-/// All of them stop side by side. Until they are gone their names, secrets and networks are in use.
+/// Removes the services concurrently and waits unless `detach` is set. Their names, secrets and
+/// networks stay in use until removal finishes.
 async fn rm(client: &mut Client, services: Vec<String>, detach: bool) -> anyhow::Result<ExitCode> {
     let mut outcome = Outcome::new();
     let mut leaving = Vec::new();

@@ -1,4 +1,4 @@
-//! `ctl stack`.
+//! Defines the `ctl stack` subcommands and implements `ls` and `rm`.
 
 mod build;
 mod config;
@@ -36,57 +36,57 @@ use volumes::Volumes;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make a stack what a compose file says, and wait until it runs
+    /// Deploy or update a stack from a compose file and wait for it to converge
     #[command(visible_alias = "up")]
     Deploy(deploy::Deploy),
-    /// Build the images of services that have build:, and deploy nothing
+    /// Build service images without deploying
     Build(Box<build::Build>),
-    /// Send the images that services are built to to their registries
+    /// Push built service images to their registries
     Push(push::Push),
-    /// Show what compose files say together, with everything resolved; needs no agent
+    /// Print the merged and resolved compose file (works without an agent)
     Config(config::Config),
-    /// List the stacks
+    /// List stacks
     #[command(visible_alias = "list")]
     Ls(Ids),
-    /// List a stack's tasks, with those that ended before
+    /// List the current and past tasks in a stack
     #[command(after_help = tasks::EXAMPLES_OF_STACKS)]
     Ps {
-        /// The stack
+        /// Stack name
         stack: String,
         #[command(flatten)]
         listing: TaskListing,
     },
     /// List a stack's services
     Services {
-        /// The stack
+        /// Stack name
         stack: String,
         #[command(flatten)]
         args: service::Ls,
     },
-    /// Show the logs of all tasks of a stack
+    /// Fetch the logs of all tasks in a stack
     Logs {
-        /// The stack
+        /// Stack name
         stack: String,
         #[command(flatten)]
         args: LogArgs,
     },
-    /// Stop and remove stacks, and wait until they are gone; volumes stay without -v
+    /// Remove one or more stacks. Volumes are kept unless -v is set
     #[command(visible_aliases = ["remove", "down"])]
     Rm {
-        /// The stacks
+        /// Stack names
         #[arg(required = true)]
         stacks: Vec<String>,
-        /// Don't wait until they are gone
+        /// Do not wait for the removal to finish
         #[arg(short, long)]
         detach: bool,
-        /// Then also the volumes that their files have made, with all that is in them, on all nodes
+        /// Also delete the volumes that the stacks created, including their data, on all nodes
         #[arg(short, long, conflicts_with = "detach")]
         volumes: bool,
     },
 }
 
 impl Command {
-    /// Reads the files that it is about: what is wrong with them is told whether or not an agent is there.
+    /// Loads the command's compose files, so that their errors are reported even without an agent.
     pub(super) fn load(&self) -> anyhow::Result<Option<Loaded>> {
         match self {
             Self::Deploy(args) => args.load().map(Some),
@@ -106,7 +106,7 @@ pub(super) async fn run(
         Command::Deploy(args) => deploy::run(client, &args, read(loaded)?).await,
         Command::Build(args) => args.run(client, &read(loaded)?).await,
         Command::Push(args) => args.run(client, &read(loaded)?.stack).await,
-        // It was done before there was a client.
+        // Already handled before connecting to the agent.
         Command::Config(_) => Ok(ExitCode::SUCCESS),
         Command::Ls(ids) => ls(client, &ids).await,
         Command::Ps { stack, listing } => {
@@ -131,7 +131,7 @@ pub(super) async fn run(
 }
 
 fn read(loaded: Option<Loaded>) -> anyhow::Result<Loaded> {
-    loaded.ok_or_else(|| anyhow::anyhow!("no file was read"))
+    loaded.ok_or_else(|| anyhow::anyhow!("no compose file was loaded"))
 }
 
 async fn ls(client: &mut Client, ids: &Ids) -> anyhow::Result<ExitCode> {
@@ -171,7 +171,7 @@ fn is_missing(error: &anyhow::Error) -> bool {
     error.downcast_ref::<Status>().is_some_and(|status| status.code() == Code::NotFound)
 }
 
-/// That there is no such stack is no failure where Docker finds none in it.
+/// Prints Docker's note for an unknown stack, which is not treated as an error.
 async fn tell_nothing(client: &mut Client, stack: &str, error: &anyhow::Error) {
     output::note(format!("Nothing found in stack: {stack}"));
     if let Some(status) = error.downcast_ref::<Status>()

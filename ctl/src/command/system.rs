@@ -1,4 +1,4 @@
-//! `ctl system`: what takes room on this node, and how to have it back.
+//! Implements `ctl system`, which shows and reclaims disk space.
 
 mod df;
 
@@ -16,34 +16,34 @@ use crate::ui::confirm::confirm;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Show what images, containers, volumes and builds take of this node's disk
+    /// Show disk usage of images, containers, volumes and the build cache
     Df(df::Df),
-    /// Remove containers that don't run, networks that nothing uses, images without a name, and what builds have left
+    /// Remove stopped containers, unused networks, untagged images and build cache
     Prune(Prune),
-    /// Show the cluster and the node that answers, as "ctl info"
+    /// Display information about the cluster and this node (alias for "ctl info")
     Info(Look),
-    /// Show what happens in the cluster, as "ctl events"
+    /// Show cluster events (alias for "ctl events")
     Events(events::Events),
 }
 
-/// What goes.
+/// Options for `ctl system prune`.
 #[derive(Debug, Args)]
 pub(crate) struct Prune {
-    /// All images that no container uses, not only those without a name
+    /// Remove all unused images, not just untagged ones
     #[arg(short, long)]
     all: bool,
-    /// Also volumes without a name that nothing uses
+    /// Also remove unused anonymous volumes
     #[arg(long)]
     volumes: bool,
-    /// Don't ask
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     force: bool,
     #[command(flatten)]
     only: Only,
-    /// What Docker's settings say of all prunes (`pruneFilters`)
+    /// Filters from `pruneFilters` in Docker's config.json
     #[arg(long, hide = true, value_name = "FILTER", value_parser = rule)]
     usual_filter: Vec<Rule>,
-    /// On each node of the cluster
+    /// Prune every node in the cluster
     #[arg(long)]
     all_nodes: bool,
 }
@@ -58,15 +58,17 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
 }
 
 impl Prune {
-    /// With what the settings say.
+    /// Validates the options and adds the configured filters.
     ///
     /// # Errors
-    /// An age was typed for volumes too. One of the settings is not about them, as for `volume prune`.
+    ///
+    /// Returns an error if an explicit `until` filter is combined with `--volumes`. A configured
+    /// `until` is ignored for volumes, as in `volume prune`.
     fn checked(mut self) -> anyhow::Result<Self> {
         if self.volumes && self.only.until().is_some() {
             bail!(
-                "--filter until=… and --volumes exclude each other: nothing tells how old the files in a volume are; \
-                 remove volumes by themselves, with \"ctl volume prune\""
+                "--filter until=… and --volumes are mutually exclusive, because the age of a \
+                 volume's data is unknown; use \"ctl volume prune\" separately"
             );
         }
         self.only.add(&self.usual_filter);
@@ -75,11 +77,11 @@ impl Prune {
 }
 
 async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {
-    let images = if args.all { "all images that nothing uses" } else { "images without a name" };
-    let volumes = if args.volumes { ", volumes without a name that nothing uses" } else { "" };
+    let images = if args.all { "all unused images" } else { "untagged images" };
+    let volumes = if args.volumes { ", unused anonymous volumes" } else { "" };
     let place = if args.all_nodes { ", on each node" } else { "" };
     let what = format!(
-        "all containers that don't run, networks that nothing uses{volumes}, {images}, and what builds have left{place}"
+        "all stopped containers, unused networks{volumes}, {images}, and unused build cache{place}"
     );
     if !args.force && !confirm(&what)? {
         return Ok(ExitCode::SUCCESS);
@@ -91,7 +93,7 @@ async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {
     .await?;
     let networks = network::remove_unused(client, &args.only).await;
     total(freed)?;
-    // They are the cluster's, of which a worker knows nothing: it has done all that it can.
+    // A worker cannot prune cluster networks, which is not a failure.
     let is_worker = |error: &anyhow::Error| {
         error
             .downcast_ref()
@@ -137,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn an_age_of_the_settings_leaves_volumes_alone_and_one_that_was_typed_is_refused_for_them() {
+    fn volumes_allow_configured_until_but_reject_explicit_until() {
         let checked = |line: &str| Line::try_parse_from(line.split(' ')).unwrap().prune.checked();
         let usual = checked("ctl --volumes --usual-filter until=24h --usual-filter label!=keep");
         let only = usual.unwrap().only;

@@ -1,4 +1,4 @@
-//! Listings of tasks: `ctl stack ps`, `ctl service ps` and `ctl node ps`.
+//! Lists tasks for `ctl stack ps`, `ctl service ps` and `ctl node ps`.
 
 mod watch;
 
@@ -26,35 +26,35 @@ pub(super) const EXAMPLES_OF_STACKS: &str = "Examples:\n  ctl stack ps shop\n  c
 pub(super) const EXAMPLES_OF_NODES: &str =
     "Examples:\n  ctl node ps\n  ctl node ps -f desired-state=running w1 w2\n  ctl node ps -w w1";
 
-/// How tasks are listed.
+/// Options for listing tasks.
 #[derive(Debug, Args)]
 pub(crate) struct TaskListing {
     #[command(flatten)]
     ids: Ids,
-    /// Don't cut ids and errors
+    /// Do not truncate output
     #[arg(long)]
     no_trunc: bool,
-    /// Only those that match: name=PREFIX, id=PREFIX, node=NAME, desired-state=STATE, state=STATE,
-    /// health=HEALTH; of one key, any
+    /// Filter output: name=PREFIX, id=PREFIX, node=NAME, desired-state=STATE, state=STATE,
+    /// health=HEALTH. A repeated key matches any of its values
     #[arg(short, long, value_name = "FILTER", value_parser = filter::parse)]
     filter: Vec<Filter>,
-    /// Show them again with each change, until interrupted
+    /// Refresh the list on every change until interrupted
     #[arg(short, long)]
     watch: bool,
-    /// Show ids of services and nodes instead of their names
+    /// Do not map service and node IDs to names
     #[arg(long)]
     no_resolve: bool,
 }
 
-/// An error is cut to this many characters.
+/// Width to which errors are truncated.
 const ERROR_WIDTH: usize = 60;
-/// And what a task waits for, or does.
+/// Width to which the current state's detail is truncated.
 const STATE_WIDTH: usize = 140;
 
-/// By their ids.
+/// Nodes keyed by ID.
 type Nodes = BTreeMap<String, ListedNode>;
 
-/// What a listing tells of a task's node.
+/// The node details needed to list a task.
 #[derive(Debug, Clone, Default)]
 struct ListedNode {
     name: String,
@@ -75,11 +75,11 @@ pub(super) async fn list(
     Ok(ExitCode::SUCCESS)
 }
 
-/// What is to be shown.
+/// The data of one task listing.
 struct Found {
     tasks: Vec<Task>,
     nodes: Nodes,
-    /// What people should know beside it.
+    /// Warnings printed after the table.
     notes: Vec<String>,
 }
 
@@ -106,7 +106,7 @@ async fn find(
     Ok(Found { tasks, nodes, notes })
 }
 
-/// One that has left the cluster is called by its id.
+/// Returns a task's node. A node that has left the cluster is named by its ID.
 fn node_of(task: &Task, nodes: &Nodes) -> ListedNode {
     let gone = || ListedNode { name: task.node_id.clone(), is_down: false };
     nodes.get(&task.node_id).cloned().unwrap_or_else(gone)
@@ -123,7 +123,7 @@ impl Found {
                 name = format!("{}.{}", task.service_id, task.slot);
                 node.name.clone_from(&task.node_id);
             }
-            // Older tasks of the same slot hang below the newest, as in Docker.
+            // Indent older tasks of a slot under the newest, as Docker does.
             let is_table = matches!(listing.ids.listing.format, Format::Table);
             let shown = match name == last && is_table {
                 true => format!(" \\_ {name}"),
@@ -168,9 +168,9 @@ const TABLE: Table<'_> = Table {
 fn row(task: &Task, name: String, node: &ListedNode, whole: bool) -> Row {
     let status = task.status.clone().unwrap_or_default();
     let container = task.spec.clone().unwrap_or_default().container.unwrap_or_default();
-    // What it says of itself is of before then, and nobody has asked it to stop.
+    // The status predates the node going down, and no stop reason has been set.
     let is_lost = node.is_down && !state(task).is_terminal();
-    let silence = if is_lost { "its node is out of reach" } else { "" };
+    let silence = if is_lost { "node is unreachable" } else { "" };
     let reason = [status.error.as_str(), &task.stop_reason, silence];
     let reason = reason.into_iter().find(|reason| !reason.is_empty()).unwrap_or_default();
     let ports: Vec<String> = status.host_ports(&task.ports).map(published).collect();
@@ -191,7 +191,8 @@ fn row(task: &Task, name: String, node: &ListedNode, whole: bool) -> Row {
     Row::new(&task.id, fields)
 }
 
-/// `Running 5 seconds ago`; what one that does not run yet waits for, or does.
+/// Formats the current state, such as `Running 5 seconds ago`, with any wait reason or progress
+/// message.
 fn current(task: &Task, whole: bool) -> String {
     let state = state(task);
     let status = task.status.clone().unwrap_or_default();
@@ -201,7 +202,7 @@ fn current(task: &Task, whole: bool) -> String {
         _ if state.is_terminal() => "",
         _ if status.activity() == TaskActivity::PullingImage => status.message.as_str(),
         _ if !task.waiting_for.is_empty() => task.waiting_for.as_str(),
-        // Why it gets no further stands by itself.
+        // The error has its own column.
         _ if !status.error.is_empty() => "",
         TaskState::Running => task.volume_warning.as_str(),
         TaskState::New if task.not_before.is_some() => status.message.as_str(),
@@ -231,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_ended_before_it_was_healthy_is_shown_as_ill() {
+    fn task_that_failed_while_starting_is_unhealthy() {
         for (state, shown) in
             [(TaskState::Starting, Health::Starting), (TaskState::Failed, Health::Unhealthy)]
         {
@@ -242,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_tells_what_it_does_until_it_runs() {
+    fn current_state_includes_progress_detail() {
         let pending = task(TaskState::Pending, "waits for a node");
         assert_eq!(current(&pending, false), "Pending (waits for a node)");
         let mut preparing = task(TaskState::Preparing, "pulling image web:1");
@@ -260,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_check_that_says_much_the_last_line_is_shown() {
+    fn multiline_health_error_shows_last_line() {
         let mut failed = task(TaskState::Failed, "failed");
         let error = "health check failed: exit code 1: connecting\ntrying again\nrefused\n";
         failed.status.get_or_insert_default().error = error.to_owned();
@@ -275,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_more_is_wanted_of_a_task_that_is_over() {
+    fn terminated_task_shows_desired_shutdown() {
         let shown = |state, wanted| {
             let mut task = task(state, "");
             task.set_desired_state(wanted);
@@ -288,21 +289,21 @@ mod tests {
     }
 
     #[test]
-    fn a_task_that_is_to_end_tells_why() {
+    fn error_column_shows_stop_reason() {
         let mut stopped = task(TaskState::Shutdown, "");
         stopped.stop_reason = "its node is drained".to_owned();
         let on = |is_down| ListedNode { name: "w1".to_owned(), is_down };
         let reason = |task: &Task| row(task, String::new(), &on(false), false).cell("Error");
         assert_eq!(reason(&stopped), "its node is drained");
         let lost = |state| row(&task(state, ""), String::new(), &on(true), false).cell("Error");
-        assert_eq!(lost(TaskState::Running), "its node is out of reach");
+        assert_eq!(lost(TaskState::Running), "node is unreachable");
         assert_eq!(lost(TaskState::Complete), "");
         stopped.status.get_or_insert_default().error = "exit code 1".to_owned();
         assert_eq!(reason(&stopped), "exit code 1");
     }
 
     #[test]
-    fn a_task_shows_the_ports_of_its_own_with_the_numbers_that_it_was_given() {
+    fn shows_host_ports_with_assigned_numbers() {
         let ingress = PortSpec { target_port: 80, published_port: 8080, ..PortSpec::default() };
         let host = |published_port, target_port| PortSpec {
             mode: PublishMode::Host.into(),

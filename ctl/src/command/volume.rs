@@ -1,4 +1,4 @@
-//! `ctl volume`.
+//! Implements the `ctl volume` subcommands.
 
 use std::hash::{BuildHasher, RandomState};
 use std::process::ExitCode;
@@ -24,28 +24,28 @@ use crate::ui::output;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make a volume on this node; one that is there stays as it is
+    /// Create a volume on this node; an existing volume is left unchanged
     Create(Create),
     /// List the volumes on this node
     #[command(visible_alias = "list")]
     Ls(Ls),
-    /// Show all that is known of volumes, and who has them, as JSON
+    /// Display detailed information on one or more volumes
     Inspect(inspect::Named),
-    /// Remove volumes from this node, with all that is in them; not while something here uses them
+    /// Remove unused volumes and their data from this node
     #[command(visible_alias = "remove")]
     Rm {
-        /// The volumes
+        /// Volume names
         #[arg(required = true, value_parser = NonEmptyStringValueParser::new())]
         volumes: Vec<String>,
-        /// What is not there is no failure
+        /// Do not fail if a volume does not exist
         #[arg(short, long)]
         force: bool,
     },
-    /// Remove the volumes without a name that nothing here uses, with all that is in them
+    /// Remove unused anonymous volumes and their data from this node
     Prune(Prune),
 }
 
-/// What a volume is made with.
+/// Options for `ctl volume create`.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  ctl volume create data\n  ctl volume create --opt type=nfs --opt device=:/exports \
@@ -53,48 +53,48 @@ pub(crate) enum Command {
                   o=size=100m scratch"
 )]
 pub(crate) struct Create {
-    /// Name of the volume [default: one is made up]
+    /// Volume name [default: generated]
     name: Option<String>,
-    /// The name, as Docker took it before it had a place of its own
+    /// Volume name (Docker's legacy syntax)
     #[arg(long = "name", hide = true, value_name = "NAME", conflicts_with = "name")]
     named: Option<String>,
-    /// Label: NAME=VALUE
+    /// Set a label on the volume (NAME=VALUE)
     #[arg(long)]
     label: Vec<String>,
-    /// What it is made of, as mount(8) has it: type=nfs|cifs|tmpfs|none|…, device=…, o=…
+    /// Set driver options as for mount(8): type=nfs|cifs|tmpfs|none|…, device=…, o=…
     #[arg(short, long, value_name = "NAME=VALUE")]
     opt: Vec<String>,
-    /// There is one kind of volume
+    /// Volume driver (only "local" is supported)
     #[arg(short, long, value_parser = ["local"], hide = true)]
     driver: Option<String>,
 }
 
-/// How volumes are listed.
+/// Options for `ctl volume ls`.
 #[derive(Debug, Args)]
 pub(crate) struct Ls {
     #[command(flatten)]
     ids: Ids,
-    /// Only those that match: name=PATTERN, label=…[=…], driver=…, dangling=true|false
+    /// Filter output: name=PATTERN, label=…[=…], driver=…, dangling=true|false
     #[arg(short, long, value_name = "FILTER", value_parser = filter)]
     filter: Vec<Filter>,
 }
 
-/// Which volumes go.
+/// Options for `ctl volume prune`.
 #[derive(Debug, Args)]
 pub(crate) struct Prune {
-    /// Also those that have a name
+    /// Remove all unused volumes, not just anonymous ones
     #[arg(short, long)]
     pub(super) all: bool,
-    /// Don't ask
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     pub(super) force: bool,
-    /// Only those that match: name=PATTERN, label=…[=…], label!=…[=…]; all=true is --all
+    /// Provide filter values: name=PATTERN, label=…[=…], label!=…[=…], all=true (same as --all)
     #[arg(long, value_name = "FILTER", value_parser = pruned)]
     pub(super) filter: Vec<Filter>,
 }
 
 impl Prune {
-    /// Those without a name that have the labels.
+    /// Creates options that prune the anonymous volumes matching the label filters.
     pub(super) fn anonymous(only: &Only) -> Self {
         let filter = |key| move |value| Filter { key, value };
         let labels = only.labels().into_iter().map(filter("label"));
@@ -138,7 +138,8 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
     }
 }
 
-/// As Docker makes them: 64 digits, from the seeds that the standard library takes from the system.
+/// Generates a name of 64 hex digits, as Docker does, from the standard library's random hash
+/// seeds.
 fn made_up() -> String {
     let digits = |_| format!("{:016x}", RandomState::new().hash_one(0));
     (0..4).map(digits).collect()
@@ -177,7 +178,7 @@ fn row(volume: &Volume) -> Row {
         "Scope": "local",
         "Mountpoint": &volume.mountpoint,
         "Links": volume.used_by.len().to_string(),
-        // As in Docker: `system df` counts it.
+        // As in Docker, only `system df` computes sizes.
         "Size": "N/A",
         "Labels": labels(&volume.labels),
         "Label": label(&volume.labels),
@@ -200,8 +201,8 @@ async fn rm(client: &mut Client, volumes: Vec<String>, force: bool) -> anyhow::R
 
 pub(super) async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {
     let what = match args.all {
-        true => "all volumes that nothing on this node uses, with all that is in them",
-        false => "all volumes without a name that nothing on this node uses",
+        true => "all unused volumes on this node, including their data",
+        false => "all unused anonymous volumes on this node",
     };
     if !args.force && !confirm(what)? {
         return Ok(ExitCode::SUCCESS);
@@ -212,7 +213,7 @@ pub(super) async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<E
     Ok(code)
 }
 
-/// Adds the room that they took to `freed`.
+/// Removes the matching unused volumes and adds the reclaimed bytes to `freed`.
 pub(super) async fn remove_unused(
     client: &mut Client,
     args: &Prune,
@@ -262,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_look_at_names_labels_and_users() {
+    fn filters_match_names_labels_and_usage() {
         let shown = volume("app_data", false, &["web"]);
         let shows = |text: &str| matches(&[filter(text).unwrap()], &shown);
         for text in [

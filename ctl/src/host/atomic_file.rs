@@ -1,5 +1,6 @@
-//! Files that get their names when all is in them. Until then what was there under that name stays, and what there is
-//! of the new one goes again when the rest does not come, or when somebody ends this process.
+//! Atomic file output. Data goes to a temporary file that is renamed into place when complete. On
+//! an error or a termination signal, the temporary file is removed and any existing file is
+//! untouched.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, Permissions};
@@ -17,25 +18,26 @@ use tonic::Streaming;
 
 use crate::host::untrusted_path::{Foreign, Found, How, planted};
 
-/// All that there are now, for the end that comes from outside.
+/// Paths of all current temporary files, for cleanup on a signal.
 static PARTS: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
 fn parts() -> MutexGuard<'static, BTreeSet<PathBuf>> {
     PARTS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// From here on a signal that ends this process takes away what is unfinished. For commands that see to no signals
-/// themselves.
+/// Installs SIGHUP, SIGINT and SIGTERM handlers that remove temporary files and exit. Use it in
+/// commands that do not handle signals themselves.
 ///
 /// # Errors
-/// The system has no room for it.
+///
+/// Returns an error if a handler cannot be registered.
 pub(crate) fn mind_signals() -> io::Result<()> {
     for kind in [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::terminate()] {
         let mut told = signal(kind)?;
-        // Beside the command, which may wait for a disk or for whoever reads a pipe.
+        // Use a separate task, because the command may be blocked on a disk or pipe.
         tokio::spawn(async move {
             if told.recv().await.is_some() {
-                // Held to the end: no other begins.
+                // Hold the lock until exit so that no new temporary file is created.
                 let parts = parts();
                 parts.iter().for_each(|part| drop(fs::remove_file(part)));
                 std::process::exit(128 + kind.as_raw_value())
@@ -45,14 +47,14 @@ pub(crate) fn mind_signals() -> io::Result<()> {
     Ok(())
 }
 
-/// The name that a file has beside its own until it is whole. What is there under it goes with this.
+/// A temporary path next to the destination. The file is removed on drop.
 #[derive(Debug)]
 pub(crate) struct Part(PathBuf);
 
 impl Part {
     pub(crate) fn beside(path: &Path) -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
-        // Not made of the file's name, which may be as long as names can be.
+        // Do not derive the name from the destination, which may already be `NAME_MAX` long.
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         let part = path.with_file_name(format!(".ctl-{}-{count}.part", std::process::id()));
         parts().insert(part.clone());
@@ -63,10 +65,11 @@ impl Part {
         &self.0
     }
 
-    /// Gives it its name, in the place of what had that.
+    /// Renames the temporary file to `path`, replacing any existing file.
     ///
     /// # Errors
-    /// A folder has it, or the folder that both are in can't be written to.
+    ///
+    /// Returns an error if `path` is a directory or its parent is not writable.
     pub(crate) fn finish(self, path: &Path) -> io::Result<()> {
         fs::rename(&self.0, path)
     }
@@ -74,51 +77,55 @@ impl Part {
 
 impl Drop for Part {
     fn drop(&mut self) {
-        // Mostly it has its name by now.
+        // Usually the file has already been renamed.
         let _ = fs::remove_file(&self.0);
         parts().remove(&self.0);
     }
 }
 
-/// A file that is being written. A pipe or a device is written to as it is.
+/// An output file that is replaced atomically. Pipes and devices are written directly.
 #[derive(Debug)]
 pub(crate) struct Unfinished {
     file: File,
-    /// As it was given.
+    /// Destination as specified by the user, for messages.
     path: PathBuf,
-    /// With the place that it gets; none where there is nothing to wait for.
+    /// Temporary path and resolved destination, or `None` when writing directly.
     part: Option<(Part, Found)>,
 }
 
 impl Unfinished {
-    /// One that takes the place of another gets that one's owner and rights.
+    /// Creates an output file that inherits the owner and mode of any file it replaces.
     ///
     /// # Errors
-    /// There can't be such a file.
+    ///
+    /// Returns an error if the file cannot be created.
     pub(crate) fn new(path: &Path, foreign: &Foreign) -> anyhow::Result<Self> {
         Self::begin(path, foreign, 0o666, true)
-            .with_context(|| format!("can't make {}", path.display()))
+            .with_context(|| format!("cannot create {}", path.display()))
     }
 
-    /// For its owner alone, whatever it was before.
+    /// Creates an output file with mode 0600, regardless of any file it replaces.
     ///
     /// # Errors
-    /// There can't be such a file.
+    ///
+    /// Returns an error if the file cannot be created.
     pub(crate) fn private(path: &Path, foreign: &Foreign) -> anyhow::Result<Self> {
         Self::begin(path, foreign, 0o600, false)
-            .with_context(|| format!("can't make {}", path.display()))
+            .with_context(|| format!("cannot create {}", path.display()))
     }
 
-    /// For its owner alone, unless it takes the place of one of his.
+    /// Creates an output file with mode 0600, or with the owner and mode of a file it replaces.
     ///
     /// # Errors
-    /// There can't be such a file.
+    ///
+    /// Returns an error if the file cannot be created.
     pub(crate) fn discreet(path: &Path, foreign: &Foreign) -> anyhow::Result<Self> {
         Self::begin(path, foreign, 0o600, true)
-            .with_context(|| format!("can't make {}", path.display()))
+            .with_context(|| format!("cannot create {}", path.display()))
     }
 
-    /// `mode`: its rights, where it `inherits` none.
+    /// Opens the output. `mode` applies to a new file; `inherits` copies the owner and mode of an
+    /// existing file.
     fn begin(path: &Path, foreign: &Foreign, mode: u32, inherits: bool) -> io::Result<Self> {
         let place = foreign.find(path, How::Follow)?;
         if is_special(&place)? {
@@ -133,59 +140,68 @@ impl Unfinished {
         }
         let found = place.stat().filter(|_| !place.is_planted);
         let part = Part::beside(&place.place());
-        // Its owner's alone until it has the rights that it is to have.
+        // Keep the file private until its final mode is set.
         let first = if found.is_some() { 0o600 } else { mode };
         let mut options = OpenOptions::new();
         options.write(true).create_new(true).mode(first);
         let file = options.open(part.path())?;
         if let Some(found) = found.filter(|_| inherits) {
-            // Only root gives files away.
+            // Ignore errors: only root can change the owner.
             let _ = fchown(&file, Some(found.st_uid), Some(found.st_gid));
             file.set_permissions(Permissions::from_mode(found.st_mode & 0o777))?;
         }
         Ok(Self { file, path: path.to_owned(), part: Some((part, place)) })
     }
 
-    /// # Errors
-    /// There is no room, or nobody reads it any more.
-    pub(crate) fn write(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
-        self.file.write_all(bytes).with_context(|| format!("can't write {}", self.path.display()))
-    }
-
-    /// It is whole.
+    /// Appends `bytes` to the file.
     ///
     /// # Errors
-    /// The disk has not taken it, or there can't be a file of that name.
+    ///
+    /// Returns an error if the write fails, for example on a full disk or broken pipe.
+    pub(crate) fn write(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
+        self.file.write_all(bytes).with_context(|| format!("cannot write {}", self.path.display()))
+    }
+
+    /// Syncs the file and renames it into place.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the fsync or rename fails.
     pub(crate) fn finish(self) -> anyhow::Result<()> {
         let Self { file, path, part } = self;
         let Some((part, place)) = part else { return Ok(()) };
-        // A power cut must not leave the name without the data (rename(2) says nothing about them).
+        // Sync first, or a power failure could leave the renamed file without its data.
         let finished = file.sync_all().and_then(|()| part.finish(&place.place()));
-        finished.with_context(|| format!("can't write {}", path.display()))
+        finished.with_context(|| format!("cannot write {}", path.display()))
     }
 }
 
-/// Whether what is to be written stays what it is: a pipe, a device, or what is open in a process, as /dev/stdout is.
+/// Returns whether the destination must be written in place: a FIFO, a device, or an open
+/// descriptor such as /dev/stdout.
 ///
 /// # Errors
-/// A stranger has put it there, or it is a device that may be a container's, and the host's disk.
+///
+/// Returns an error if another user planted it, or if it is a device in an untrusted directory,
+/// which could refer to the host's disk.
 pub(crate) fn is_special(place: &Found) -> io::Result<bool> {
     match place.stat().map(kind) {
         _ if place.is_descriptor => Ok(true),
         None | Some(FileType::RegularFile | FileType::Directory) => Ok(false),
         Some(_) if place.is_planted => Err(planted(&place.real)),
         Some(FileType::BlockDevice | FileType::CharacterDevice) if place.is_foreign => {
-            Err(io::Error::other("it is a device in a folder that a container or a build has had"))
+            Err(io::Error::other("refusing to write to a device in a directory that a container or build may have \
+                 modified"))
         }
         Some(_) => Ok(true),
     }
 }
 
-/// Writes an archive that comes in pieces to a file, or to standard output. The first one is there before a file is made:
-/// nobody wants an archive of what is not there.
+/// Writes a streamed archive to a file or stdout. Waits for the first chunk before creating the
+/// file, so that a failed request creates nothing.
 ///
 /// # Errors
-/// The rest does not come, or there is no room for it.
+///
+/// Returns an error if the stream or a write fails.
 pub(crate) async fn write_archive<T>(
     output: Option<&Path>,
     mut pieces: Streaming<T>,
@@ -200,7 +216,8 @@ pub(crate) async fn write_archive<T>(
         return Ok(io::stdout().flush()?);
     };
     mind_signals()?;
-    // As in Docker: it has what only root may read in the image or the container.
+    // Private by default, as in Docker, because the archive may contain files that only root can
+    // read.
     let mut file = Unfinished::discreet(path, &Foreign::default())?;
     while let Some(piece) = next {
         file.write(data(&piece))?;
@@ -225,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_there_stays_until_the_new_one_is_whole() {
+    fn keeps_old_file_until_new_file_is_complete() {
         let folder = tempfile::tempdir().unwrap();
         let (path, link) = (folder.path().join("a"), folder.path().join("link"));
         fs::write(&path, "old").unwrap();
@@ -256,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_stranger_has_put_in_a_folder_for_all_is_not_followed_and_gives_him_nothing() {
+    fn planted_files_are_neither_followed_nor_inherited_from() {
         let folder = tempfile::tempdir().unwrap();
         fs::set_permissions(folder.path(), Permissions::from_mode(0o1777)).unwrap();
         let [victim, link, his] = ["victim", "link", "his"].map(|name| folder.path().join(name));
@@ -275,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_who_swaps_a_name_gets_nothing_either() {
+    fn detects_planted_file_under_race() {
         let folder = tempfile::tempdir().unwrap();
         fs::set_permissions(folder.path(), Permissions::from_mode(0o1777)).unwrap();
         let [name, his] = ["name", "his"].map(|name| folder.path().join(name));
@@ -297,11 +314,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_open_already_is_written_to_and_not_replaced() {
+    fn open_descriptor_is_written_in_place() {
         let folder = tempfile::tempdir().unwrap();
         let open = File::create(folder.path().join("open")).unwrap();
         let number = open.as_raw_fd();
-        // As /dev/stdout has it.
+        // Mimic /dev/stdout.
         let link = folder.path().join("stdout");
         symlink(format!("/proc/self/fd/{number}"), &link).unwrap();
         let mut file = Unfinished::new(&link, &Foreign::default()).unwrap();

@@ -1,5 +1,5 @@
-//! Whom the user is at registries. It is kept where Docker keeps it, so that who has logged in with one of both
-//! is logged in with the other.
+//! The user's registry credentials. They are stored in Docker's configuration, so logging in with
+//! either tool works for both.
 
 mod config_file;
 mod helper;
@@ -13,15 +13,16 @@ use shoal_proto::v1::RegistryLogin;
 use crate::ui::output;
 use config_file::File;
 
-/// Where Docker's settings are to be looked for from now on. The first call counts.
+/// Sets the directory of Docker's `config.json`. Only the first call has an effect.
 pub(crate) fn look_in(folder: PathBuf) {
     let _ = config_file::FOLDER.set(folder);
 }
 
-/// The user's login at a registry, called as in image names.
+/// Returns the user's credentials for `registry`, given as it appears in image names.
 ///
 /// # Errors
-/// Docker's settings can't be read, or the program that they name fails.
+///
+/// Returns an error if `config.json` cannot be read or the credential helper fails.
 pub(crate) fn find(registry: &str) -> anyhow::Result<Option<RegistryLogin>> {
     let Some(file) = File::open()? else { return Ok(None) };
     match file.helper(registry) {
@@ -30,25 +31,26 @@ pub(crate) fn find(registry: &str) -> anyhow::Result<Option<RegistryLogin>> {
     }
 }
 
-/// The user's login at an image's registry. Why it can't be had is told, and no reason to give up: the image
-/// may be here, or for everybody.
+/// Returns the user's credentials for an image's registry. Errors only print a warning, because the
+/// image may be local or public.
 pub(crate) fn for_image(image: &str) -> Option<RegistryLogin> {
     or_told(image_name::split_registry(image).0)
 }
 
 fn or_told(registry: &str) -> Option<RegistryLogin> {
     find(registry).unwrap_or_else(|error| {
-        output::note(format!("warning: no login at {registry}: {error:#}"));
+        output::note(format!("warning: cannot read credentials for {registry}: {error:#}"));
         None
     })
 }
 
-/// The user's logins at registries that are wanted, and at Docker's, whose images name none: by registry.
+/// Returns the credentials for the registries that satisfy `is_wanted`, plus Docker Hub, which
+/// image names leave implicit.
 pub(crate) fn at(is_wanted: impl Fn(&str) -> bool) -> BTreeMap<String, RegistryLogin> {
     let registries = match File::open() {
         Ok(file) => file.map(|file| file.registries()).unwrap_or_default(),
         Err(error) => {
-            output::note(format!("warning: no logins: {error:#}"));
+            output::note(format!("warning: cannot read registry credentials: {error:#}"));
             return BTreeMap::new();
         }
     };
@@ -57,30 +59,31 @@ pub(crate) fn at(is_wanted: impl Fn(&str) -> bool) -> BTreeMap<String, RegistryL
     wanted.filter_map(|registry| Some((registry.clone(), or_told(&registry)?))).collect()
 }
 
-/// Variables of containers, and arguments of builds, by Docker's settings: proxies.
+/// Returns the proxy variables that `config.json` defines for containers and builds.
 pub(crate) fn proxies() -> Vec<(String, String)> {
-    // What is wrong with the file is told where its logins are wanted.
+    // Errors in the file are reported when credentials are read.
     File::open().ok().flatten().map(|file| file.proxies()).unwrap_or_default()
 }
 
-/// A text among Docker's settings, such as `psFormat`.
+/// Returns a string setting from `config.json`, such as `psFormat`.
 pub(crate) fn setting(name: &str) -> Option<String> {
     File::open().ok().flatten()?.text(name)
 }
 
-/// A list of texts among Docker's settings, such as `pruneFilters`.
+/// Returns a string list setting from `config.json`, such as `pruneFilters`.
 pub(crate) fn settings(name: &str) -> Vec<String> {
     File::open().ok().flatten().map(|file| file.texts(name)).unwrap_or_default()
 }
 
-/// Keeps a login in the place of the one before. Returns the file that has it as it is, unless a program that
-/// Docker's settings name keeps it.
+/// Stores credentials, replacing any for the same registry. Returns the file's path if they were
+/// stored unencrypted rather than by a credential helper.
 ///
 /// # Errors
-/// Docker's settings can't be read or written, or the program that they name fails.
+///
+/// Returns an error if `config.json` cannot be read or written, or the credential helper fails.
 pub(crate) fn keep(login: &RegistryLogin) -> anyhow::Result<Option<PathBuf>> {
     let mut file =
-        File::open()?.ok_or_else(|| anyhow::anyhow!("there is no HOME to keep it in"))?;
+        File::open()?.ok_or_else(|| anyhow::anyhow!("cannot store credentials: HOME is not set"))?;
     let helper = file.helper(&login.registry).map(str::to_owned);
     if let Some(helper) = &helper {
         helper::store(helper, login)?;
@@ -90,10 +93,11 @@ pub(crate) fn keep(login: &RegistryLogin) -> anyhow::Result<Option<PathBuf>> {
     Ok(helper.is_none().then(|| file.path().to_owned()))
 }
 
-/// Forgets a login; false when there was none.
+/// Removes a registry's credentials and returns whether any existed.
 ///
 /// # Errors
-/// As for [`keep`].
+///
+/// Returns an error if `config.json` cannot be read or written, or the credential helper fails.
 pub(crate) fn forget(registry: &str) -> anyhow::Result<bool> {
     let Some(mut file) = File::open()? else { return Ok(false) };
     let helper = file.helper(registry).map(str::to_owned);
@@ -110,7 +114,7 @@ pub(crate) fn forget(registry: &str) -> anyhow::Result<bool> {
     Ok(was_there)
 }
 
-/// What Docker calls a registry where it keeps logins.
+/// Returns the key under which Docker stores a registry's credentials.
 fn server(registry: &str) -> &str {
     if registry == image_name::DOCKER_HUB { "https://index.docker.io/v1/" } else { registry }
 }

@@ -1,4 +1,4 @@
-//! The functions of templates: Go's (text/template, "Functions") and those that Docker has beside them.
+//! Template functions: Go's built-ins (text/template, "Functions") and Docker's additions.
 
 use std::cmp::Ordering;
 
@@ -11,7 +11,7 @@ pub(super) const NAMES: [&str; 24] = [
     "urlquery",
 ];
 
-/// Those that change texts; the heads of columns stay as they are.
+/// Functions that transform strings and are skipped in header rows.
 pub(super) const CHANGING: [&str; 7] =
     ["json", "split", "join", "title", "lower", "upper", "truncate"];
 
@@ -19,8 +19,11 @@ pub(super) fn is_known(name: &str) -> bool {
     NAMES.contains(&name)
 }
 
+/// Calls the function `name`.
+///
 /// # Errors
-/// What it can't do with these.
+///
+/// Returns an error if the number, types or values of the arguments are invalid.
 pub(super) fn call(name: &str, given: &[Value]) -> Result<Value, String> {
     let text = |value: &Value| match value {
         Value::Text(text) => Ok(text.clone()),
@@ -32,7 +35,7 @@ pub(super) fn call(name: &str, given: &[Value]) -> Result<Value, String> {
         other => Err(format!("wrong type for value; expected int; got {}", other.kind())),
     };
     Ok(match (name, given) {
-        // What would decide has done so.
+        // The caller has already short-circuited on the earlier arguments.
         ("and" | "or", [.., last]) => last.clone(),
         ("not", [value]) => (!value.is_true()).into(),
         ("eq", [first, rest @ ..]) if !rest.is_empty() => any_equal(first, rest)?.into(),
@@ -74,7 +77,7 @@ pub(super) fn call(name: &str, given: &[Value]) -> Result<Value, String> {
             };
             parts.into()
         }
-        // Docker leaves an empty text as it is.
+        // Docker does not pad an empty string.
         ("pad", [value, before, after]) => match text(value)?.as_str() {
             "" => "".into(),
             text => format!("{}{text}{}", " ".repeat(number(before)?), " ".repeat(number(after)?))
@@ -87,7 +90,7 @@ pub(super) fn call(name: &str, given: &[Value]) -> Result<Value, String> {
     })
 }
 
-/// Space between two that are no texts.
+/// Concatenates values like Go's `fmt.Sprint`, with a space between adjacent non-strings.
 fn print(given: &[Value]) -> String {
     let mut printed = String::new();
     for (index, value) in given.iter().enumerate() {
@@ -166,7 +169,8 @@ fn index(value: &Value, key: &Value) -> Result<Value, String> {
     }
 }
 
-/// What a map has for keys that it does not have, by the kind of its others; those of an empty one are texts.
+/// Returns the zero value for a missing map key, inferred from another entry. An empty map is
+/// assumed to hold strings.
 fn zero(like: Option<&Value>) -> Value {
     match like {
         None | Some(Value::Text(_)) => "".into(),

@@ -1,14 +1,14 @@
-//! A template's text in pieces, and its actions in tokens.
+//! Splits a template into literal text and tokenized actions.
 
 use super::{Error, Value};
 
-/// What trims and separates.
+/// Whitespace characters that separate tokens and are removed by trim markers.
 const SPACE: [char; 4] = [' ', '\t', '\r', '\n'];
 
 #[derive(Debug)]
 pub(super) enum Piece {
     Text(String),
-    /// What stands between `{{` and `}}`; `at`: its beginning.
+    /// The tokens between `{{` and `}}`, and the action's byte offset.
     Action {
         tokens: Vec<Token>,
         at: usize,
@@ -18,10 +18,10 @@ pub(super) enum Piece {
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Token {
     pub(super) kind: Kind,
-    /// Bytes before it, and before its end.
+    /// Byte offset of the token's start.
     pub(super) at: usize,
     pub(super) end: usize,
-    /// There is space before it: `.A.B` is one operand, `.A .B` are two.
+    /// Whether whitespace precedes the token: `.A.B` is one operand, while `.A .B` is two.
     pub(super) is_apart: bool,
 }
 
@@ -34,7 +34,7 @@ pub(super) enum Kind {
     Variable(String),
     /// A keyword, a constant or a function.
     Word(String),
-    /// A number or a text.
+    /// A number or string literal.
     Constant(Value),
     Open,
     Close,
@@ -45,7 +45,7 @@ pub(super) enum Kind {
 }
 
 impl PartialEq for Kind {
-    /// Which it is, and its name; constants are nobody's equal.
+    /// Compares kinds and names. Constants never compare equal.
     fn eq(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Field(a), Self::Field(b))
@@ -57,8 +57,11 @@ impl PartialEq for Kind {
     }
 }
 
+/// Splits `source` into text and actions.
+///
 /// # Errors
-/// An action that is not closed, or something in it that Go has no token for.
+///
+/// Returns an error for an unclosed action or an invalid token.
 pub(super) fn pieces(source: &str) -> Result<Vec<Piece>, Error> {
     let mut pieces = Vec::new();
     let mut at = 0;
@@ -97,7 +100,7 @@ impl<'a> Lexer<'a> {
         &self.source[self.at..]
     }
 
-    /// Where text goes on behind `}}`, and whether its first space goes.
+    /// If `}}` is next, returns the offset after it and whether it has a trim marker.
     fn close(&self) -> Option<(usize, bool)> {
         let rest = self.rest();
         let spaces = rest.len() - rest.trim_start_matches(SPACE).len();
@@ -177,7 +180,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// Letters, digits and underscores, and behind them something that can end a name.
+    /// Scans an identifier, which must be followed by a valid terminator.
     fn name(&mut self) -> Result<String, Error> {
         let rest = self.rest();
         let is_part = |letter: char| letter == '_' || letter.is_alphanumeric();
@@ -251,7 +254,7 @@ impl<'a> Lexer<'a> {
         Ok(Kind::Constant(Value::Text(text)))
     }
 
-    /// `'a'`: a number.
+    /// Scans a character constant such as `'a'`, which evaluates to an integer.
     fn letter(&mut self) -> Result<Kind, Error> {
         let begin = self.at;
         self.at += 1;
@@ -263,10 +266,10 @@ impl<'a> Lexer<'a> {
         Ok(Kind::Constant(Value::Int(u32::from(letter).into())))
     }
 
-    /// A letter as Go's texts have it (Go specification, "Rune literals").
+    /// Scans one possibly escaped character (Go specification, "Rune literals").
     fn escaped(&mut self) -> Result<char, Error> {
         let begin = self.at;
-        let wrong = || Error::new(begin, "invalid syntax in a quoted text");
+        let wrong = || Error::new(begin, "invalid escape sequence in quoted string");
         let mut letters = self.rest().chars();
         let first = letters.next().ok_or_else(wrong)?;
         self.at += first.len_utf8();

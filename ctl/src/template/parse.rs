@@ -1,11 +1,11 @@
-//! Pieces of a template as a tree, as Go's text/template/parse reads them.
+//! Parses template tokens into a tree, following Go's `text/template/parse`.
 
 use std::collections::BTreeMap;
 
 use super::lex::{Kind, Piece, Token};
 use super::{Error, Value, function};
 
-/// What a template does, and those that it defines.
+/// A template's nodes and the named templates it defines.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Tree {
     pub(super) nodes: Vec<Node>,
@@ -29,28 +29,28 @@ pub(super) enum Branch {
     Range,
 }
 
-/// Commands, each with what the one before made as its last argument.
+/// A sequence of commands. Each result becomes the last argument of the next command.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Pipeline {
-    /// Variables that get its value; of `range` up to two.
+    /// Variables that receive the result. `range` allows two.
     pub(super) variables: Vec<String>,
-    /// They are there already.
+    /// Whether the variables are assigned (`=`) rather than declared (`:=`).
     pub(super) assigns: bool,
     pub(super) commands: Vec<Command>,
 }
 
 #[derive(Debug, Clone)]
 pub(super) struct Command {
-    /// What is done, and with what.
+    /// The function or value, followed by its arguments.
     pub(super) words: Vec<Operand>,
 }
 
 #[derive(Debug, Clone)]
 pub(super) struct Operand {
     pub(super) term: Term,
-    /// Fields of it: `.A.B`, `$x.A`, `(…).A`.
+    /// Chain of field accesses, as in `.A.B`, `$x.A` or `(…).A`.
     pub(super) fields: Vec<String>,
-    /// Where it stands, and as what.
+    /// Byte offset in the source.
     pub(super) at: usize,
     pub(super) source: String,
 }
@@ -65,8 +65,11 @@ pub(super) enum Term {
     Pipeline(Pipeline),
 }
 
+/// Parses tokenized input into a tree.
+///
 /// # Errors
-/// Something that Go would refuse too.
+///
+/// Returns an error for syntax that Go also rejects.
 pub(super) fn tree(source: &str, pieces: Vec<Piece>) -> Result<Tree, Error> {
     let mut parser = Parser {
         source,
@@ -81,7 +84,7 @@ pub(super) fn tree(source: &str, pieces: Vec<Piece>) -> Result<Tree, Error> {
     }
 }
 
-/// `{{end}}` or `{{else …}}`.
+/// An `{{end}}` or `{{else …}}` action that terminates a block.
 struct End {
     word: &'static str,
     rest: Vec<Token>,
@@ -91,15 +94,15 @@ struct End {
 struct Parser<'a> {
     source: &'a str,
     pieces: std::vec::IntoIter<Piece>,
-    /// Those that are known here.
+    /// Variables in scope.
     variables: Vec<String>,
-    /// `range` around.
+    /// Number of enclosing `range` blocks.
     loops: usize,
     defined: BTreeMap<String, Vec<Node>>,
 }
 
 impl Parser<'_> {
-    /// Until the template ends, or an `{{end}}` or `{{else}}` of what is around.
+    /// Parses nodes up to the end of input or the enclosing block's `{{end}}` or `{{else}}`.
     fn list(&mut self) -> Result<(Vec<Node>, Option<End>), Error> {
         let mut nodes = Vec::new();
         while let Some(piece) = self.pieces.next() {
@@ -144,7 +147,7 @@ impl Parser<'_> {
         Ok((nodes, None))
     }
 
-    /// Until its `{{end}}`.
+    /// Parses a block up to its `{{end}}`.
     fn body(&mut self, at: usize) -> Result<Vec<Node>, Error> {
         match self.list()? {
             (nodes, Some(End { word: "end", rest, .. })) => {
@@ -152,7 +155,7 @@ impl Parser<'_> {
                 Ok(nodes)
             }
             (_, Some(end)) => Err(Error::new(end.at, "unexpected {{else}}")),
-            (_, None) => Err(Error::new(at, "unexpected EOF: its {{end}} is missing")),
+            (_, None) => Err(Error::new(at, "unexpected EOF: missing {{end}}")),
         }
     }
 
@@ -167,10 +170,10 @@ impl Parser<'_> {
         self.loops += usize::from(kind == Branch::Range);
         let (body, end) = self.list()?;
         self.loops -= usize::from(kind == Branch::Range);
-        let end = end.ok_or_else(|| Error::new(at, "unexpected EOF: its {{end}} is missing"))?;
+        let end = end.ok_or_else(|| Error::new(at, "unexpected EOF: missing {{end}}"))?;
         let other = match (end.word, end.rest.first().map(|token| &token.kind)) {
             ("else", None) => self.body(at)?,
-            // One end for both.
+            // `else if` and `else with` share the outer block's `{{end}}`.
             ("else", Some(Kind::Word(next))) if next == word && kind != Branch::Range => {
                 let rest = end.rest.get(1..).unwrap_or_default().to_vec();
                 vec![self.branch(kind, rest, end.at)?]
@@ -186,7 +189,7 @@ impl Parser<'_> {
 
     fn define(&mut self, tokens: &[Token], at: usize) -> Result<(), Error> {
         let [Token { kind: Kind::Constant(Value::Text(name)), .. }] = tokens else {
-            return Err(Error::new(at, "want {{define \"NAME\"}}"));
+            return Err(Error::new(at, "expected {{define \"NAME\"}}"));
         };
         let variables = std::mem::replace(&mut self.variables, vec!["$".to_owned()]);
         let loops = std::mem::take(&mut self.loops);
@@ -205,7 +208,7 @@ impl Parser<'_> {
     fn template(&mut self, mut tokens: Vec<Token>, at: usize) -> Result<Node, Error> {
         let Some(Kind::Constant(Value::Text(name))) = tokens.first().map(|token| &token.kind)
         else {
-            return Err(Error::new(at, "want {{template \"NAME\"}}"));
+            return Err(Error::new(at, "expected {{template \"NAME\"}}"));
         };
         let name = name.clone();
         let rest = tokens.split_off(1);
@@ -216,7 +219,7 @@ impl Parser<'_> {
         Ok(Node::Template { name, with, at })
     }
 
-    /// All of an action.
+    /// Parses a pipeline that must consume the entire action.
     fn whole_pipeline(
         &mut self,
         tokens: Vec<Token>,
@@ -236,7 +239,7 @@ impl Parser<'_> {
         Error::new(token.at, format!("unexpected {text:?} in {within}"))
     }
 
-    /// Until a closing parenthesis or the end.
+    /// Parses a pipeline up to a closing parenthesis or the end of the action.
     fn pipeline(&mut self, tokens: &mut Tokens, within: &str) -> Result<Pipeline, Error> {
         let mut pipeline = Pipeline::default();
         self.declarations(&mut pipeline, tokens, within)?;
@@ -247,7 +250,7 @@ impl Parser<'_> {
                 let what = if pipeline.commands.is_empty() { within } else { "command" };
                 return Err(Error::new(begin, format!("missing value for {what}")));
             };
-            // What an earlier one makes has nowhere to go.
+            // A constant cannot receive the previous command's result.
             let is_constant = matches!(first.term, Term::Dot | Term::Nil | Term::Constant(_));
             if is_constant && first.fields.is_empty() && !pipeline.commands.is_empty() {
                 let stage = pipeline.commands.len() + 1;
@@ -266,7 +269,7 @@ impl Parser<'_> {
         Ok(pipeline)
     }
 
-    /// `$x :=`, `$x =`; of a range also `$i, $x :=`.
+    /// Parses an optional `$x :=` or `$x =`, or `$i, $x :=` in a `range`.
     fn declarations(
         &mut self,
         pipeline: &mut Pipeline,
@@ -329,7 +332,7 @@ impl Parser<'_> {
                 name if function::is_known(name) => Term::Function(name.to_owned()),
                 name => {
                     let what = format!(
-                        "function {name:?} not defined; there are {}",
+                        "function {name:?} not defined; valid functions: {}",
                         function::NAMES.join(", ")
                     );
                     return Err(Error::new(token.at, what));
@@ -369,7 +372,7 @@ fn nothing(rest: &[Token], word: &str) -> Result<(), Error> {
 struct Tokens {
     list: Vec<Token>,
     next: usize,
-    /// Where an error is when nothing follows.
+    /// Offset to report when no tokens remain.
     end: usize,
 }
 

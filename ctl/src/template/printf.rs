@@ -1,10 +1,10 @@
-//! `printf`, as Go's package fmt has it.
+//! Implements `printf` like Go's `fmt` package.
 
 use shoal_docker::text::float;
 
 use super::Value;
 
-/// What stands between `%` and its letter.
+/// The flags, width and precision between `%` and the verb.
 #[derive(Debug, Default, Clone, Copy)]
 struct Flags {
     minus: bool,
@@ -81,14 +81,14 @@ pub(super) fn sprintf(format: &str, given: &[Value]) -> String {
     text
 }
 
-/// Go refuses wider ones too.
+/// Maximum width and precision, as in Go.
 const MOST: usize = 1_000_000;
 
 fn show(value: &Value, verb: char, flags: Flags) -> String {
     if matches!(value, Value::Bytes(_)) && verb != 'T' {
         return show(&Value::Text(value.to_string()), verb, flags);
     }
-    // In lists each entry is shown so.
+    // The verb applies to each element of a list.
     if let Value::List(list) = value
         && !matches!(verb, 'v' | 'T')
     {
@@ -151,7 +151,7 @@ fn pad(shown: &str, flags: Flags, is_number: bool) -> String {
     format!("{}{shown}", " ".repeat(missing))
 }
 
-/// As Go quotes texts (strconv.Quote).
+/// Quotes a string like Go's `strconv.Quote`.
 pub(crate) fn quoted(text: &str) -> String {
     let mut shown = String::from("\"");
     for letter in text.chars() {

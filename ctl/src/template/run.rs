@@ -1,12 +1,12 @@
-//! What a template makes of a value, as Go's text/template executes it.
+//! Executes a template with the semantics of Go's `text/template`.
 
 use super::parse::{Branch, Command, Node, Operand, Pipeline, Term, Tree};
 use super::{Error, Nothing, Value, function};
 
-/// Templates that use each other go so deep.
+/// Maximum nesting depth of `{{template}}` calls.
 const DEPTH: usize = 1000;
 
-/// Why a list of nodes was left.
+/// The control flow result of executing a list of nodes.
 enum Flow {
     On,
     Break,
@@ -18,12 +18,15 @@ struct Run<'t> {
     text: String,
     variables: Vec<(String, Value)>,
     depth: usize,
-    /// The value is the heads of columns.
+    /// Whether a table's header row is being rendered.
     is_of_heads: bool,
 }
 
+/// Executes `tree` with `value` as the initial dot.
+///
 /// # Errors
-/// The value does not have what is asked for, or a function can't do anything with it.
+///
+/// Returns an error if a field does not exist or a function gets invalid arguments.
 pub(super) fn run(tree: &Tree, value: &Value, is_of_heads: bool) -> Result<String, Error> {
     let variables = vec![("$".to_owned(), value.clone())];
     let mut run = Run { tree, text: String::new(), variables, depth: 0, is_of_heads };
@@ -86,7 +89,7 @@ impl Run<'_> {
         other: &[Node],
         dot: &Value,
     ) -> Result<Flow, Error> {
-        // Its variables are set for each entry.
+        // The pipeline's variables are set per iteration, not here.
         let over = self.commands(on, dot)?;
         let entries: Vec<(Value, Value)> = match over {
             Value::Nothing(_) => Vec::new(),
@@ -175,7 +178,7 @@ impl Run<'_> {
         Ok(last.unwrap_or(Value::MISSING))
     }
 
-    /// `last`: what the command before has made.
+    /// Evaluates a command. `last` is the previous command's result.
     fn command(
         &mut self,
         command: &Command,
@@ -223,7 +226,7 @@ impl Run<'_> {
         let mut given = Vec::new();
         for word in rest {
             let value = self.operand(word, dot, true)?;
-            // The rest is not looked at when this one decides.
+            // `and` and `or` short-circuit.
             let decides = match name {
                 "and" => !value.is_true(),
                 "or" => value.is_true(),
@@ -245,7 +248,8 @@ impl Run<'_> {
             .map_err(|what| wrong(place, &format!("error calling {name}: {what}")))
     }
 
-    /// `as_argument`: a function alone is called there.
+    /// Evaluates an operand. If `as_argument` is set, a method is an error because it would be
+    /// called without arguments.
     fn operand(&mut self, word: &Operand, dot: &Value, as_argument: bool) -> Result<Value, Error> {
         let mut value = match &word.term {
             Term::Dot => dot.clone(),
@@ -280,7 +284,7 @@ fn field(value: Value, name: &str) -> Result<Value, String> {
         Value::Struct(fields) => {
             let names: Vec<&str> = fields.iter().map(|(name, _)| *name).collect();
             let known = names.join(", ");
-            // What is Id in JSON is ID in Go, and Docker knows both.
+            // Docker accepts both the JSON name `Id` and the Go name `ID`.
             let at = fields.iter().position(|(own, _)| *own == name);
             let at =
                 at.or_else(|| fields.iter().position(|(own, _)| own.eq_ignore_ascii_case(name)));
@@ -289,7 +293,7 @@ fn field(value: Value, name: &str) -> Result<Value, String> {
                     Value::Omitted(empty) => *empty,
                     value => value,
                 })
-                .ok_or_else(|| format!("can't evaluate field {name}; there are {known}"))
+                .ok_or_else(|| format!("can't evaluate field {name}; valid fields: {known}"))
         }
         Value::Nothing(Nothing::Missing | Nothing::Map) => Ok(Value::MISSING),
         Value::Nothing(_) => Err(format!("nil pointer evaluating {name}")),

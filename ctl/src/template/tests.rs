@@ -4,7 +4,7 @@ use shoal_docker::{Method, object};
 
 use super::*;
 
-/// What `docker context inspect` showed of the context that golden.txt was made with.
+/// Returns the `docker context inspect` data that golden.txt was generated from.
 fn context() -> Value {
     let docker = object! { "Host": "unix:///run/x.sock", "SkipTLSVerify": false };
     object! {
@@ -14,9 +14,10 @@ fn context() -> Value {
     }
 }
 
-/// Each line has a template, and what Docker 20.10 made of it, as JSON; "error" when it refused.
+/// Each line of golden.txt has a template and Docker 20.10's output as JSON, or "error" if Docker
+/// rejected it.
 #[test]
-fn a_template_gives_what_docker_gives() {
+fn output_matches_docker() {
     let context = context();
     let mut wrong = Vec::new();
     for line in include_str!("golden.txt").lines() {
@@ -27,28 +28,29 @@ fn a_template_gives_what_docker_gives() {
             text => made.as_deref() == Ok(&serde_json::from_str::<String>(text).unwrap()),
         };
         if !is_same {
-            wrong.push(format!("{line}, and not {made:?}"));
+            wrong.push(format!("{line}, but got {made:?}"));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 #[test]
-fn errors_say_where_and_what_there_is() {
+fn errors_include_position_and_valid_names() {
     let error = |text: &str| {
         let made = Template::parse(text).and_then(|template| template.render(&context()));
         made.unwrap_err()
     };
     assert_eq!(
         error("{{.Name}}\n{{.Names}}"),
-        "template: 2:3: at <.Names>: can't evaluate field Names; there are Name, Endpoints, TLSMaterial"
+        "template: 2:3: at <.Names>: can't evaluate field Names; valid fields: Name, Endpoints, \
+         TLSMaterial"
     );
-    assert!(error("{{nope .}}").contains("there are and, eq"));
+    assert!(error("{{nope .}}").contains("valid functions: and, eq"));
     assert!(error("{{if .Name}}").contains("{{end}}"));
 }
 
 #[test]
-fn nothing_is_what_go_would_have_there() {
+fn empty_values_behave_as_in_go() {
     let value = object! {
         "Health": Value::OMITTED,
         "StopSignal": Value::from("").or_omitted(),
@@ -77,7 +79,7 @@ fn nothing_is_what_go_would_have_there() {
 }
 
 #[test]
-fn heads_of_columns_are_left_by_what_changes_texts() {
+fn string_transforms_leave_headers_unchanged() {
     let heads = object! { "ID": "CONTAINER ID", "Names": "NAMES" };
     let template = "{{truncate .ID 3}} {{lower .Names}} {{.Names | json}} {{pad .ID 1 0}}";
     let template = Template::parse(template).unwrap();
@@ -85,9 +87,9 @@ fn heads_of_columns_are_left_by_what_changes_texts() {
     assert_eq!(template.render(&heads).unwrap(), "CON names \"NAMES\"  CONTAINER ID");
 }
 
-/// Go 1.22 and later.
+/// Covers syntax available in Go 1.22 and later.
 #[test]
-fn newer_forms_of_go_are_known() {
+fn supports_newer_go_syntax() {
     let render = |text: &str| Template::parse(text).unwrap().render(&context()).unwrap();
     assert_eq!(render("{{range 3}}{{if eq . 2}}{{break}}{{end}}{{.}}{{end}}"), "01");
     assert_eq!(render("{{range 3}}{{if eq . 1}}{{continue}}{{end}}{{.}}{{end}}"), "02");

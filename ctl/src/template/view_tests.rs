@@ -14,7 +14,7 @@ use shoal_proto::v1::{
 use super::Template;
 
 #[test]
-fn templates_have_a_configs_text_and_json_has_base64() {
+fn config_data_is_text_in_templates_and_base64_in_json() {
     let spec = PayloadSpec { kind: PayloadKind::Config.into(), ..PayloadSpec::default() };
     let data = b"level=info".to_vec();
     let shown = payload(&Payload { spec: Some(spec), data, ..Payload::default() });
@@ -26,7 +26,7 @@ fn templates_have_a_configs_text_and_json_has_base64() {
 }
 
 #[test]
-fn what_scripts_ask_of_services_and_nodes_is_there() {
+fn common_service_and_node_templates_render() {
     let container = ContainerSpec { image: "web:1".to_owned(), ..ContainerSpec::default() };
     let task = TaskSpec { container: Some(container), ..TaskSpec::default() };
     let spec = ServiceSpec { name: "web".to_owned(), task: Some(task), ..ServiceSpec::default() };
@@ -100,7 +100,7 @@ fn shown(template: &str) -> String {
 }
 
 #[test]
-fn a_container_is_shown_as_it_is_with_what_its_image_brings() {
+fn merges_container_config_with_image_defaults() {
     for (template, expected) in [
         ("{{.Name}} {{.Id}} {{.ID}}", "/web 0123456789abcdef 0123456789abcdef"),
         ("{{.State.Running}} {{.State.Status}} {{.State.Pid}}", "true running 7"),
@@ -130,7 +130,7 @@ fn a_container_is_shown_as_it_is_with_what_its_image_brings() {
 }
 
 #[test]
-fn an_image_is_shown_as_docker_has_it() {
+fn image_json_matches_docker() {
     let config = r#"{"config": {"Cmd": ["sh"], "Labels": {"a": "b"}, "ExposedPorts": {"80/tcp": {}}},
         "os": "linux", "architecture": "amd64", "history": [{"comment": "first"}, {"comment": "last"}]}"#;
     let summary = ImageSummary {
@@ -158,7 +158,7 @@ fn an_image_is_shown_as_docker_has_it() {
 }
 
 #[test]
-fn a_nodes_own_networks_have_dockers_drivers() {
+fn builtin_networks_use_docker_driver_names() {
     for (name, subnet, expected) in [
         ("bridge", "172.17.0.0/16", "bridge local 172.17.0.1"),
         ("host", "", "host local "),
@@ -178,7 +178,7 @@ fn a_nodes_own_networks_have_dockers_drivers() {
 }
 
 #[test]
-fn a_network_tells_its_ranges_and_who_has_which_address() {
+fn network_shows_subnets_and_allocations() {
     let spec = NetworkSpec { name: "back".to_owned(), ..NetworkSpec::default() };
     let network = Network {
         spec: Some(spec),

@@ -1,4 +1,4 @@
-//! Commands that do the same to several: one that can't be done does not keep the others.
+//! Error handling for commands that act on several objects. One failure does not stop the rest.
 
 use std::process::ExitCode;
 
@@ -6,9 +6,9 @@ use tonic::Status;
 
 use crate::ui::output;
 
-/// What came of each, told as it comes.
+/// Reports each result as it arrives and tracks the overall exit code.
 pub(crate) struct Outcome {
-    /// A failure when anything has failed.
+    /// Exit code, which is a failure if any operation failed.
     pub(crate) code: ExitCode,
 }
 
@@ -17,10 +17,11 @@ impl Outcome {
         Self { code: ExitCode::SUCCESS }
     }
 
-    /// Says what was done, or why it was not.
+    /// Prints the formatted result on success, or the error on failure.
     ///
     /// # Errors
-    /// It can't be written.
+    ///
+    /// Returns an error if writing to stdout fails.
     pub(crate) fn add<T>(
         &mut self,
         result: Result<T, Status>,
@@ -32,7 +33,8 @@ impl Outcome {
         }
     }
 
-    /// What it came to; none, and told, when it could not be done.
+    /// Returns the value on success. Otherwise prints the error, records the failure and returns
+    /// `None`.
     pub(crate) fn value<T>(&mut self, result: Result<T, Status>) -> Option<T> {
         match result {
             Ok(value) => Some(value),
@@ -50,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_that_fails_is_a_failure_of_all() {
+    fn any_failure_sets_exit_code() {
         let mut outcome = Outcome::new();
         assert_eq!(outcome.value(Ok(1)), Some(1));
         assert_eq!(outcome.code, ExitCode::SUCCESS);

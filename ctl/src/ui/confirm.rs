@@ -1,13 +1,14 @@
-//! Asks before much goes at once.
+//! Prompts for confirmation before bulk removals.
 
 use crate::ui::output;
 
-/// Whether whoever is there says yes.
+/// Prompts before removing `what` and returns whether the user agreed.
 ///
 /// # Errors
-/// The answer can't be read.
+///
+/// Returns an error if stdin cannot be read.
 pub(crate) fn confirm(what: &str) -> anyhow::Result<bool> {
-    output::note(format!("This removes {what}. Go on? [y/N]"));
+    output::note(format!("This removes {what}. Continue? [y/N]"));
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))

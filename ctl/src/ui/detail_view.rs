@@ -1,4 +1,4 @@
-//! Fields with their names, one a line, and sections of them; what is empty is left out.
+//! Renders indented `Name: value` lines and sections, omitting empty ones.
 
 use std::fmt::Display;
 
@@ -9,7 +9,7 @@ pub(crate) struct Page {
 }
 
 impl Page {
-    /// One line, unless the value is empty.
+    /// Adds a `name: value` line unless the value is empty.
     pub(crate) fn field(&mut self, name: &str, value: impl Display) {
         let value = value.to_string();
         if !value.is_empty() {
@@ -21,7 +21,7 @@ impl Page {
         self.text.push_str(&format!("{:depth$}{line}\n", "", depth = self.depth));
     }
 
-    /// Fields below a head, which goes when there are none.
+    /// Adds an indented section, which is omitted if `fill` adds nothing.
     pub(crate) fn section(&mut self, head: &str, fill: impl FnOnce(&mut Self)) {
         let before = self.text.len();
         self.line(&format!("{head}:"));
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_empty_is_left_out() {
+    fn omits_empty_fields_and_sections() {
         let mut page = Page::default();
         page.field("Name", "web");
         page.field("User", "");

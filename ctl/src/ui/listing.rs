@@ -1,4 +1,4 @@
-//! How listings are printed: in columns, as JSON, or by a template, with Docker's names for what they show.
+//! Prints lists as a table, as JSON or through a template, using Docker's field names.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,21 +10,21 @@ use shoal_docker::{Method, Value};
 use crate::template::Template;
 use crate::ui::output;
 
-/// How a listing is printed.
+/// The `--format` option of list commands.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Listing {
-    /// table; json: a line for each, with Docker's names; api: all that is known, as one JSON array with the
-    /// names of the gRPC API; or a template: '{{.ID}} {{.Name}}', 'table {{.ID}}\t{{.Name}}'
+    /// Output format: table, json (Docker-compatible JSON lines), api (a JSON array with all gRPC
+    /// fields), or a template such as '{{.ID}} {{.Name}}' or 'table {{.ID}}\t{{.Name}}'
     #[arg(long, default_value = "table", value_parser = Format::parse)]
     pub(crate) format: Format,
 }
 
-/// A listing whose ids can be had alone.
+/// The `--format` and `--quiet` options of list commands.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Ids {
     #[command(flatten)]
     pub(crate) listing: Listing,
-    /// Print ids (or names, where those are the ids people use) alone
+    /// Only display IDs (or names, for objects identified by name)
     #[arg(short, long)]
     pub(crate) quiet: bool,
 }
@@ -34,15 +34,18 @@ pub(crate) enum Format {
     Table,
     Json,
     Api,
-    /// For each a line.
+    /// A template rendered once per row.
     Lines(Template),
-    /// With heads, in columns that tabs part.
+    /// A `table` template, with headers and tab-separated columns.
     Columns(Template),
 }
 
 impl Format {
+    /// Parses a `--format` value.
+    ///
     /// # Errors
-    /// What is wrong with the template.
+    ///
+    /// Returns an error if the template is invalid.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         match text {
             "" | "table" => return Ok(Self::Table),
@@ -50,7 +53,7 @@ impl Format {
             "api" => return Ok(Self::Api),
             _ => {}
         }
-        // A shell's quotes leave them as they are.
+        // Shell quoting passes these escapes through literally.
         let text = text.replace("\\t", "\t").replace("\\n", "\n");
         match text.strip_prefix("table") {
             Some(columns) => Template::parse(columns.trim_matches(' ')).map(Self::Columns),
@@ -59,10 +62,10 @@ impl Format {
     }
 }
 
-/// What can be shown of a thing, by Docker's names.
+/// One listed object, with Docker's field names.
 #[derive(Debug, Clone)]
 pub(crate) struct Row {
-    /// What `-q` prints.
+    /// The value printed by `-q`.
     id: String,
     fields: Value,
 }
@@ -70,7 +73,7 @@ pub(crate) struct Row {
 impl Row {
     pub(crate) fn new(id: impl Into<String>, fields: Value) -> Self {
         let fields = match fields {
-            // As Docker's JSON has them.
+            // Docker's JSON output has sorted keys.
             Value::Struct(mut fields) => {
                 fields.sort_by_key(|(name, _)| *name);
                 Value::Struct(fields)
@@ -80,7 +83,7 @@ impl Row {
         Self { id: id.into(), fields }
     }
 
-    /// The text of a field.
+    /// Returns a field as text, or an empty string if it is missing.
     pub(crate) fn cell(&self, name: &str) -> String {
         self.fields.get(name).map(ToString::to_string).unwrap_or_default()
     }
@@ -89,9 +92,9 @@ impl Row {
 /// The columns of a listing.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Table<'a> {
-    /// Fields and their heads.
+    /// Field names and their column headers.
     pub(crate) heads: &'a [(&'static str, &'static str)],
-    /// Those that are shown unless a template says which.
+    /// Fields shown by default.
     pub(crate) shown: &'a [&'static str],
 }
 
@@ -100,10 +103,10 @@ impl Table<'_> {
         self.heads.iter().find(|(own, _)| *own == name).map_or("", |(_, head)| *head)
     }
 
-    /// For a template that has heads.
+    /// Returns the value that a `table` template renders as its header row.
     fn all_heads(&self) -> Value {
         let heads = self.heads.iter().map(|(name, head)| (*name, Value::from(*head)));
-        // Of com.example.the-team it is "the team".
+        // The header for the label `com.example.the-team` is "the team".
         let label =
             |name: &str| name.rsplit('.').next().unwrap_or_default().replace(['-', '_'], " ");
         let label = ("Label", Method(Arc::new(label)).into());
@@ -112,10 +115,11 @@ impl Table<'_> {
 }
 
 impl Listing {
-    /// Prints the rows; of `api`, the messages that they were made of.
+    /// Prints `rows`, or the underlying `messages` for `--format api`.
     ///
     /// # Errors
-    /// A template asks for what there is not, or it can't be written.
+    ///
+    /// Returns an error if the template refers to a missing field or writing fails.
     pub(crate) fn print<'a, M: Message + Name + 'a>(
         &self,
         table: Table<'_>,
@@ -130,7 +134,7 @@ impl Listing {
 }
 
 impl Format {
-    /// Whether a template asks for a field.
+    /// Returns whether the template references the field `name`.
     pub(crate) fn has_field(&self, name: &str) -> bool {
         match self {
             Self::Lines(template) | Self::Columns(template) => {
@@ -172,7 +176,7 @@ fn made(template: &Template, value: &Value) -> anyhow::Result<String> {
 }
 
 impl Ids {
-    /// As [`Listing::print`].
+    /// Prints only the IDs with `--quiet`; otherwise calls [`Listing::print`].
     pub(crate) fn print<'a, M: Message + Name + 'a>(
         &self,
         table: Table<'_>,
@@ -186,13 +190,13 @@ impl Ids {
     }
 }
 
-/// `a=1,b=2`
+/// Formats labels as `a=1,b=2`.
 pub(crate) fn labels(labels: &BTreeMap<String, String>) -> String {
     let words: Vec<String> = labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
     words.join(",")
 }
 
-/// For `.Label "NAME"`.
+/// Returns the `.Label "NAME"` template method.
 pub(crate) fn label(labels: &BTreeMap<String, String>) -> Method {
     let labels = labels.clone();
     Method(Arc::new(move |name| labels.get(name).cloned().unwrap_or_default()))
@@ -208,7 +212,7 @@ mod tests {
         Table { heads: &[("ID", "CONTAINER ID"), ("Names", "NAMES")], shown: &["ID", "Names"] };
 
     #[test]
-    fn each_form_is_known() {
+    fn parses_each_format() {
         assert!(matches!(Format::parse("json"), Ok(Format::Json)));
         assert!(matches!(Format::parse("table"), Ok(Format::Table)));
         assert!(matches!(Format::parse("table {{.ID}}\\t{{.Names}}"), Ok(Format::Columns(_))));
@@ -217,11 +221,11 @@ mod tests {
     }
 
     #[test]
-    fn rows_and_heads_are_made_by_one_template() {
+    fn one_template_renders_headers_and_rows() {
         let Ok(Format::Columns(template)) =
             Format::parse("table {{.Names}}\\t{{.Label \"a.the-team\"}}")
         else {
-            panic!("it has columns");
+            panic!("expected a table template");
         };
         let labels = BTreeMap::from([("a.the-team".to_owned(), "red".to_owned())]);
         let row = Row::new("1", object! { "Names": "web", "Label": label(&labels), "ID": "1" });

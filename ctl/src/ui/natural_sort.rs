@@ -1,19 +1,19 @@
-//! Names in the order that people expect: web2 before web10, as in Docker's lists.
+//! Natural sort order, as in Docker's lists: `web2` sorts before `web10`.
 
-/// A part of a name. Numbers come before letters, and shorter ones before longer ones.
+/// A component of a sort key. Numbers sort by value and before other characters.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Piece {
     Number {
-        /// Of the digits.
+        /// Number of significant digits.
         length: usize,
-        /// Without zeros before them.
+        /// Digits without leading zeros.
         digits: String,
         zeros: usize,
     },
     Letter(char),
 }
 
-/// What to sort a name by.
+/// Returns the natural sort key of `name`.
 pub(crate) fn natural(name: &str) -> Vec<Piece> {
     let mut pieces = Vec::new();
     let mut rest = name;
@@ -38,7 +38,7 @@ mod tests {
     use super::natural;
 
     #[test]
-    fn numbers_in_names_count_as_numbers() {
+    fn sorts_embedded_numbers_numerically() {
         let mut names =
             ["web10", "web2", "web", "web2a", "web02", "db", "über", "web_1", "10", "9"];
         names.sort_by_cached_key(|name| natural(name));

@@ -1,6 +1,8 @@
-//! The only place that prints. Names, commands and reasons come from containers and images, whose owners
-//! are not who reads them: what would steer a terminal, or pass for another line, is shown as what it is.
-//! What a command writes itself (`logs`, `exec`, `cp -`) and JSON are as they are.
+//! Terminal output for all commands.
+//!
+//! Names, commands and error messages can come from untrusted containers and images, so control
+//! characters are escaped to prevent terminal injection and forged lines. Raw streams (`logs`,
+//! `exec`, `cp -`) and the meaning of JSON are unchanged.
 
 #![allow(clippy::print_stderr)]
 
@@ -14,12 +16,12 @@ use shoal_docker::text::harmless_json;
 use shoal_proto::api::json;
 use shoal_proto::spec::volume;
 
-/// One line on standard output.
+/// Prints a sanitized line to stdout.
 pub(crate) fn line(text: impl Display) -> anyhow::Result<()> {
     Ok(writeln!(io::stdout(), "{}", harmless(text))?)
 }
 
-/// A line whose form its reader has asked for: harmless on a terminal, and as it is for programs.
+/// Prints `--format` output to stdout, sanitizing it only if stdout is a terminal.
 pub(crate) fn raw_line(text: impl Display) -> anyhow::Result<()> {
     let text = text.to_string();
     match io::stdout().is_terminal() {
@@ -32,7 +34,7 @@ fn lines_or_empty(text: &str) -> anyhow::Result<()> {
     if text.is_empty() { line("") } else { lines(text) }
 }
 
-/// Lines on standard output; they may have tabs.
+/// Prints sanitized text to stdout, preserving newlines and tabs.
 pub(crate) fn lines(text: &str) -> anyhow::Result<()> {
     for line in text.lines() {
         let parts: Vec<String> = line.split('\t').map(harmless).collect();
@@ -41,11 +43,12 @@ pub(crate) fn lines(text: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A text for people on one line, with control characters as Rust writes them: `\u{1b}`, `\n`.
+/// Escapes control characters in Rust syntax (`\u{1b}`, `\n`), producing one line that is safe to
+/// display.
 pub(crate) fn harmless(text: impl Display) -> String {
     let mut shown = String::new();
     for letter in text.to_string().chars() {
-        // The last ones turn the direction of what follows (Unicode, annex 9).
+        // Also escape bidirectional control characters (Unicode Standard Annex #9).
         match letter {
             letter if letter.is_control() => shown.extend(letter.escape_default()),
             '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
@@ -57,20 +60,20 @@ pub(crate) fn harmless(text: impl Display) -> String {
     shown
 }
 
-/// A line that a program has written for a terminal, as that would leave it: without colours, and with what was
-/// written last over its beginning.
+/// Converts a line of terminal output to plain text. Strips ANSI codes and keeps only the text
+/// after the last carriage return.
 pub(crate) fn plain(line: &str) -> String {
     let line = console::strip_ansi_codes(line);
     let last = line.trim_end_matches('\r').rsplit('\r').next().unwrap_or_default();
     harmless(last.replace('\t', "    "))
 }
 
-/// One line on standard error: what is not the result.
+/// Prints a sanitized status or warning line to stderr.
 pub(crate) fn note(text: impl Display) {
     eprintln!("{}", harmless(text));
 }
 
-/// News for programs, one line of standard error each.
+/// Prints a JSON event as one line on stderr.
 pub(crate) fn record(value: &Value) {
     match io::stderr().is_terminal() {
         true => note(value),
@@ -78,7 +81,7 @@ pub(crate) fn record(value: &Value) {
     }
 }
 
-/// What a line tells by its colour.
+/// The color of a progress line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tone {
     Plain,
@@ -88,24 +91,25 @@ pub(crate) enum Tone {
     Faint,
 }
 
-/// A line of a picture.
+/// A colored line in a [`Frame`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Painted {
     pub(crate) tone: Tone,
-    /// No longer than the terminal is wide.
+    /// Text of the line, which must fit the terminal's width.
     pub(crate) text: String,
 }
 
-/// A picture on standard error that is drawn anew in its place.
+/// A block of lines on stderr that is redrawn in place.
 #[derive(Debug, Default)]
 pub(crate) struct Frame {
-    /// So many it has.
+    /// Number of lines drawn last time.
     lines: usize,
 }
 
 impl Frame {
     pub(crate) fn draw(&mut self, lines: &[Painted]) {
-        // ECMA-48: cursor up, then each line with all that stood behind it erased, then what was below.
+        // ECMA-48: move the cursor up, rewrite each line and erase its remainder, then erase
+        // everything below.
         let mut text = match self.lines {
             0 => String::new(),
             lines => format!("\x1b[{lines}A\r"),
@@ -125,61 +129,61 @@ impl Frame {
     }
 }
 
-/// Columns and lines of the terminal that standard error is.
+/// Returns the columns and rows of the terminal on stderr, or 80x24 if unknown.
 pub(crate) fn size() -> (usize, usize) {
     let size = rustix::termios::tcgetwinsize(io::stderr()).ok();
     let size = size.filter(|size| size.ws_col > 0 && size.ws_row > 0);
     size.map_or((80, 24), |size| (size.ws_col.into(), size.ws_row.into()))
 }
 
-/// The beginning of a line on standard error, which whoever is there ends.
+/// Prints a prompt to stderr without a newline.
 pub(crate) fn ask(text: impl Display) -> anyhow::Result<()> {
     eprint!("{}", harmless(text));
     Ok(io::stderr().flush()?)
 }
 
-/// An array of messages.
+/// Prints protobuf messages as a JSON array.
 pub(crate) fn json<'a, M: Message + Name + 'a>(
     messages: impl IntoIterator<Item = &'a M>,
 ) -> anyhow::Result<()> {
     document(&messages.into_iter().map(api).collect())
 }
 
-/// A message with the names of the API, as people may see it.
+/// Converts a protobuf message to JSON, redacting secrets in volume options.
 pub(crate) fn api<M: Message + Name>(message: &M) -> Value {
     let mut value = json::value(message);
     volume::hide_secrets(&mut value);
     value
 }
 
-/// One JSON text, for people too.
+/// Pretty-prints a JSON value to stdout.
 pub(crate) fn document(value: &Value) -> anyhow::Result<()> {
     json_text(&serde_json::to_string_pretty(value)?)
 }
 
-/// The same of its text.
+/// Prints serialized JSON to stdout with control characters escaped.
 pub(crate) fn json_text(text: &str) -> anyhow::Result<()> {
     Ok(writeln!(io::stdout(), "{}", harmless_json(text))?)
 }
 
-/// Begins the next picture of the same thing: on a terminal in the place of the one before,
-/// elsewhere below it.
+/// Starts a new screen of watch output: clears a terminal, or otherwise prints a separating blank
+/// line.
 pub(crate) fn page(is_first: bool) -> anyhow::Result<()> {
     let mut out = io::stdout();
     match (out.is_terminal(), is_first) {
-        // ECMA-48: erase the page, and go to its beginning.
+        // ECMA-48: clear the screen and move the cursor home.
         (true, _) => Ok(write!(out, "\x1b[2J\x1b[H")?),
         (false, true) => Ok(()),
         (false, false) => line(""),
     }
 }
 
-/// Columns as wide as their widest cell, three spaces apart, and ten at the least, as Docker prints them.
+/// Prints a table as Docker does, with columns three spaces apart and at least ten characters wide.
 pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> anyhow::Result<()> {
     lines(render(head, rows).trim_end())
 }
 
-/// The same of lines whose cells tabs part.
+/// Prints tab-separated lines as an aligned table.
 pub(crate) fn columns(lines: &[String]) -> anyhow::Result<()> {
     let rows: Vec<Vec<String>> =
         lines.iter().map(|line| line.split('\t').map(str::to_owned).collect()).collect();
@@ -212,19 +216,20 @@ fn render(head: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
-/// Spaces behind the widest cell of a column.
+/// Number of spaces after a column's widest cell.
 const GAP: usize = 3;
-/// With them.
+/// Minimum column width, including the gap.
 const NARROWEST: usize = 10;
-/// A wider cell moves its own row alone: an image chooses both a cell's width and the number of rows.
+/// Cells wider than this do not widen their column. An image controls both cell width and row
+/// count, so padding could be quadratic.
 const WIDEST: usize = 1000;
 
-/// The beginning of an id that is enough for people.
+/// Truncates an ID to 12 characters unless `whole` is set.
 pub(crate) fn short(id: &str, whole: bool) -> String {
     if whole { id.to_owned() } else { id.chars().take(12).collect() }
 }
 
-/// So many characters of a text at the most.
+/// Truncates `text` to `width` characters, ending with an ellipsis if shortened.
 pub(crate) fn cut(text: &str, width: usize) -> String {
     if text.chars().count() <= width {
         return text.to_owned();
@@ -232,7 +237,7 @@ pub(crate) fn cut(text: &str, width: usize) -> String {
     text.chars().take(width - 1).chain(['…']).collect()
 }
 
-/// With a capital letter at its beginning.
+/// Converts the first character to uppercase.
 pub(crate) fn capitalized(text: &str) -> String {
     let mut chars = text.chars();
     chars
@@ -249,8 +254,8 @@ pub(crate) fn is_broken_pipe(error: &anyhow::Error) -> bool {
     error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
 }
 
-/// One line of a text: what it is about, and the last line, as that is what a program ends with. A health check may
-/// write many.
+/// Condenses multi-line text, such as health check output, to its `prefix:` and last line, which
+/// usually holds the error.
 pub(crate) fn brief(text: &str, width: usize) -> String {
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     match (lines.next(), lines.next_back()) {
@@ -262,7 +267,7 @@ pub(crate) fn brief(text: &str, width: usize) -> String {
     }
 }
 
-/// What the server has said is not there, as far as it was complained of.
+/// The `NotFound` messages printed so far.
 static MISSING: Mutex<Vec<tonic::Status>> = Mutex::new(Vec::new());
 
 /// Returns the "not found" errors printed since the last call, for name suggestions.
@@ -270,7 +275,7 @@ pub(crate) fn take_missing() -> Vec<tonic::Status> {
     std::mem::take(&mut MISSING.lock().unwrap_or_else(PoisonError::into_inner))
 }
 
-/// The server's own words when it was the server that refused.
+/// Prints an error to stderr. For a gRPC status, prints the server's message.
 pub(crate) fn complain(error: &anyhow::Error) {
     match error.downcast_ref::<tonic::Status>() {
         Some(status) if !status.message().is_empty() => {
@@ -281,7 +286,7 @@ pub(crate) fn complain(error: &anyhow::Error) {
             }
         }
         Some(status) => note(format_args!("error: {}", status.code())),
-        // Only what is told here has several lines.
+        // Only client-side errors may span several lines.
         None => format!("error: {error:#}").lines().for_each(note),
     }
 }
@@ -291,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_has_no_control_character_and_means_the_same() {
+    fn json_escapes_c1_controls() {
         assert_eq!(harmless_json("[\n\"\u{9b}31m ä\"]"), "[\n\"\\u009b31m ä\"]");
     }
 
@@ -303,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_container_calls_itself_neither_steers_a_terminal_nor_makes_a_line() {
+    fn table_escapes_control_characters() {
         let rows =
             [vec!["\x1b]0;title\x07\x1b[2J".to_owned(), "a\nroot 1\u{9b}\u{202e}".to_owned()]];
         let text = render(&["CMD", "NAME"], &rows);
@@ -314,14 +319,14 @@ mod tests {
     }
 
     #[test]
-    fn a_cell_may_be_as_long_as_it_likes() {
+    fn oversized_cell_does_not_widen_column() {
         let long = "x".repeat(70_000);
         let text = render(&["A", "B"], &[vec![long.clone(), "y".to_owned()]]);
         assert_eq!(text, format!("A         B\n{long}   y\n"));
     }
 
     #[test]
-    fn a_text_that_is_cut_shows_it() {
+    fn truncation_adds_ellipsis() {
         assert_eq!((cut("abc", 3), cut("abcd", 3)), ("abc".to_owned(), "ab…".to_owned()));
     }
 }

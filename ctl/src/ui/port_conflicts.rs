@@ -1,4 +1,5 @@
-//! Published ports that lead to no service on some node, because somebody else had them there first.
+//! Reports published ports that do not reach their service on a node because they were already in
+//! use there.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,8 @@ use shoal_proto::v1::{
 use crate::client::Client;
 use crate::ui::output;
 
-/// Says so of the services, where it is so. What can't be asked is left out: the services themselves are up.
+/// Prints the port conflicts of `services`. Lookup errors are ignored because the services are
+/// running.
 pub(crate) async fn tell(client: &mut Client, services: impl Iterator<Item = &str>) {
     let Ok(nodes) = client.control.list_nodes(ListNodesRequest::default()).await else { return };
     let nodes = nodes.into_inner().nodes;
@@ -28,7 +30,7 @@ fn of(node: &Node) -> &[TakenPort] {
     node.status.as_ref().map_or(&[], |status| &status.taken_ports)
 }
 
-/// One line for each port and node.
+/// Returns one message per conflicting port and node.
 pub(crate) fn words(tasks: &[Task], nodes: &[Node]) -> Vec<String> {
     let mut published: BTreeMap<&str, Vec<&PortSpec>> = BTreeMap::new();
     for task in tasks.iter().filter(|task| task.desired_state() <= TaskState::Running) {
@@ -50,19 +52,19 @@ pub(crate) fn words(tasks: &[Task], nodes: &[Node]) -> Vec<String> {
     lines.into_iter().collect()
 }
 
-/// Whom the port leads to on a node, for which clients, and what helps.
+/// Describes what holds a port on a node, which clients are affected, and the remedy.
 fn line(service: &str, node: &str, taken: &TakenPort) -> String {
     let holder = match taken.holder.as_str() {
-        "" => "another program",
+        "" => "another process",
         holder => holder,
     };
     let (port, protocol) = (taken.port, taken.protocol());
-    let leads = format!("port {port}/{protocol} leads to {holder} and not to {service}");
+    let leads = format!("port {port}/{protocol} is in use by {holder} and does not reach {service}");
     match taken.loopback {
         true => format!(
-            "for programs on node {node} itself, {leads}; clients from elsewhere find the service"
+            "for local clients on node {node}, {leads}; remote clients are not affected"
         ),
-        false => format!("on node {node}, {leads}: end that there, or publish another port"),
+        false => format!("on node {node}, {leads}; free the port there, or publish another port"),
     }
 }
 
@@ -73,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_a_services_port_is_said_with_the_node() {
+    fn conflict_names_node_and_process() {
         let port = |published_port| PortSpec { published_port, ..PortSpec::default() };
         let mut task = Task { service_name: "web".to_owned(), ..Task::default() };
         task.ports = vec![port(80), port(8080)];
@@ -92,10 +94,10 @@ mod tests {
         assert_eq!(
             said,
             [
-                "for programs on node w1 itself, port 8080/tcp leads to another program and not to web; \
-                 clients from elsewhere find the service",
-                "on node w1, port 80/tcp leads to nginx (pid 7) and not to web: end that there, or publish \
-                 another port",
+                "for local clients on node w1, port 8080/tcp is in use by another process and \
+                 does not reach web; remote clients are not affected",
+                "on node w1, port 80/tcp is in use by nginx (pid 7) and does not reach web; free \
+                 the port there, or publish another port",
             ]
         );
         task.set_desired_state(TaskState::Shutdown);

@@ -1,6 +1,7 @@
-//! Waits for services, and shows how they get on: live on a terminal; elsewhere with one line for
-//! each service that is as asked for. What has come of a change, the managers say; an agent that is stopped,
-//! crashes or is upgraded meanwhile is asked again.
+//! Waits for services to converge and displays their progress.
+//!
+//! A terminal shows live progress bars; other output gets one line per converged service. The
+//! managers decide the outcome. The watch reconnects if the agent stops, crashes or is upgraded.
 
 mod failure_logs;
 
@@ -25,23 +26,24 @@ use crate::client::Client;
 use crate::stream_resume::{RETRY, ask_again, is_over};
 use crate::ui::{output, port_conflicts};
 
-/// What stands in the way for longer is told while it does.
+/// How long a blocking reason must persist before it is printed.
 const OBSTACLES: Duration = Duration::from_secs(5);
-/// Ctrl-C, in a shell's numbers.
+/// Exit code after Ctrl-C (128 + SIGINT).
 const INTERRUPTED: u8 = 130;
 
-/// How to wait.
+/// Options for waiting on a rollout.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Patience {
-    /// Give up after this. None: never.
+    /// Maximum time to wait, or `None` to wait indefinitely.
     pub(crate) timeout: Option<Duration>,
-    /// All must be as asked for this long: a program that ends right after its start is not up.
+    /// How long all services must stay converged, so that an immediate crash is not reported as
+    /// success.
     pub(crate) monitor: Duration,
-    /// Without a word on the way.
+    /// Whether to suppress progress output.
     pub(crate) quiet: bool,
 }
 
-/// A service to wait for, as a change has left it. `since`: when that was.
+/// Describes the service version to wait for. `since` is the time of the change.
 pub(crate) fn awaited(service: &Service, since: Option<Timestamp>) -> AwaitedService {
     let update = service.update.as_ref().map_or(UpdateState::None, |update| update.state());
     AwaitedService {
@@ -54,7 +56,7 @@ pub(crate) fn awaited(service: &Service, since: Option<Timestamp>) -> AwaitedSer
     }
 }
 
-/// Waits until the services are as asked for, or are known not to come to be.
+/// Waits until the services converge, the rollout fails or the timeout expires.
 pub(crate) async fn follow(
     client: &mut Client,
     services: Vec<AwaitedService>,
@@ -106,7 +108,7 @@ pub(crate) async fn follow(
             RolloutState::Failed => {
                 display.end();
                 failure_logs::tell(client, &reports.request.services, &last.services).await;
-                return failed("not all is as asked for", &last.reasons);
+                return failed("services failed to converge", &last.reasons);
             }
         }
     }
@@ -131,7 +133,7 @@ fn failed(what: &str, reasons: &[String]) -> anyhow::Result<ExitCode> {
     bail!("{what}{}", reasons.collect::<String>())
 }
 
-/// Who it is about, and what is wrong in one line.
+/// Condenses a multi-line `subject: reason` message to one line.
 fn brief(reason: &str) -> String {
     const WIDTH: usize = 300;
     match reason.split_once(": ").filter(|_| reason.contains('\n')) {
@@ -141,11 +143,11 @@ fn brief(reason: &str) -> String {
 }
 
 fn interrupted() -> ExitCode {
-    output::note("no longer waiting; the cluster goes on");
+    output::note("stopped waiting; the operation continues in the background");
     ExitCode::from(INTERRUPTED)
 }
 
-/// What the managers say of the services, one report after the other, whichever agent they come from.
+/// A stream of rollout status reports that reconnects after an agent restart.
 struct Reports {
     request: WatchRolloutRequest,
     open: Option<Streaming<RolloutStatus>>,
@@ -171,7 +173,7 @@ impl Reports {
     }
 }
 
-/// Waits until nothing is left of a stack, or of a service, that is being removed.
+/// Waits until a stack or service has been completely removed.
 pub(crate) async fn until_gone(
     client: &mut Client,
     leaving: WatchRequest,
@@ -195,7 +197,7 @@ async fn is_gone(client: &mut Client, leaving: &WatchRequest) -> anyhow::Result<
             match event {
                 Ok(event) => match event.event {
                     Some(Event::Removed(removed)) if removed.kind == kind => return Ok(()),
-                    // Another of its name: somebody has deployed it again.
+                    // The stack was redeployed under the same name.
                     Some(Event::Stack(stack)) if !stack.removing => return Ok(()),
                     Some(Event::Service(service)) if kind == "service" && !service.removing => {
                         return Ok(());
@@ -243,7 +245,7 @@ impl Display {
                 }
                 Self::Lines { last } => {
                     let line = format!("{name}: {up}/{wanted} {}", service.state());
-                    // One that stays as it is is told of once.
+                    // Print only changes.
                     let news = last.insert(name.clone(), line.clone()).as_ref() != Some(&line);
                     if news && up == wanted {
                         output::note(line);
@@ -254,11 +256,11 @@ impl Display {
         }
     }
 
-    /// Says what is waited for.
+    /// Prints the reason that the rollout is waiting.
     fn tell(&self, reason: &str) {
         let line = format!("waiting: {reason}");
         match self {
-            // Above the bars.
+            // Print above the progress bars.
             Self::Live { all, .. } => drop(all.println(output::harmless(line))),
             Self::Lines { .. } => output::note(line),
             Self::None => {}

@@ -1,4 +1,4 @@
-//! Times as people read and write them.
+//! Parses and formats timestamps and relative times.
 
 use std::time::{Duration, SystemTime};
 
@@ -9,10 +9,10 @@ pub(crate) use shoal_docker::text::rfc3339;
 use shoal_proto::Timestamp;
 use shoal_proto::api::time::{system_time, timestamp};
 
-/// What a line takes from where it is written to here.
+/// Extra time after `--until` for in-flight log lines to arrive.
 const ON_THE_WAY: Duration = Duration::from_millis(500);
 
-/// `5 seconds ago`, in Docker's words.
+/// Formats a timestamp's age as Docker does, such as `5 seconds ago`.
 pub(crate) fn ago(stamp: Option<&Timestamp>) -> String {
     stamp.map(|stamp| format!("{} ago", age(stamp))).unwrap_or_default()
 }
@@ -22,7 +22,7 @@ pub(crate) fn age(stamp: &Timestamp) -> String {
     human(SystemTime::now().duration_since(system_time(stamp)).unwrap_or_default())
 }
 
-/// `About a minute`, `3 hours`: as Docker rounds.
+/// Formats a duration with Docker's rounding, such as `About a minute` or `3 hours`.
 fn human(age: Duration) -> String {
     let seconds = age.as_secs();
     match seconds {
@@ -40,24 +40,25 @@ fn human(age: Duration) -> String {
     }
 }
 
-/// As Go prints times, and Docker in its listings: `2026-01-31 12:00:05 +0100 CET`.
+/// Formats a local time as Go and Docker's lists do: `2026-01-31 12:00:05 +0100 CET`.
 pub(crate) fn go(stamp: Option<&Timestamp>) -> String {
     let at = stamp.and_then(|stamp| Instant::new(stamp.seconds, 0).ok());
     let local = at.map(|at| at.to_zoned(TimeZone::system()));
     local.map(|at| at.strftime("%Y-%m-%d %H:%M:%S %z %Z").to_string()).unwrap_or_default()
 }
 
-/// Until that time; nothing when it has passed.
+/// Returns the time remaining before `until`, or `None` if it has passed.
 fn left(until: &Timestamp) -> Option<Duration> {
     system_time(until).duration_since(SystemTime::now()).ok()
 }
 
-/// Whether there is anything to wait for: without an end there is.
+/// Returns whether `until` is unset or in the future.
 pub(crate) fn is_to_come(until: Option<&Timestamp>) -> bool {
     until.is_none_or(|until| left(until).is_some())
 }
 
-/// Returns when the time has come, and what was written by then has had a moment to come as well.
+/// Sleeps until shortly after `until`, so that in-flight lines can arrive. Never returns if it is
+/// `None`.
 pub(crate) async fn comes(until: Option<&Timestamp>) {
     match until {
         Some(until) => tokio::time::sleep(left(until).unwrap_or_default() + ON_THE_WAY).await,
@@ -65,22 +66,25 @@ pub(crate) async fn comes(until: Option<&Timestamp>) {
     }
 }
 
-/// RFC 3339, UTC, with all nine digits of the second's fraction: columns of times stay straight, as in Docker's logs and events.
+/// Formats a timestamp as RFC 3339 in UTC with nine fractional digits, so that columns align as in
+/// Docker's logs and events.
 pub(crate) fn rfc3339_fixed(stamp: &Timestamp) -> String {
     Instant::new(stamp.seconds, stamp.nanos).map(|at| format!("{at:.9}")).unwrap_or_default()
 }
 
-/// A time (RFC 3339, or seconds since 1970, as Docker takes them) or how long ago it was (`10m`; `-10m` is to come).
+/// Parses an RFC 3339 time, a Unix timestamp or a relative time. `10m` is in the past and `-10m` is
+/// in the future.
 ///
 /// # Errors
-/// None of them.
+///
+/// Returns an error if `text` has none of these forms.
 pub(crate) fn parse(text: &str) -> Result<Timestamp, String> {
     let of_epoch = || {
         let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
         let nanos = format!("{fraction:0<9}");
         Instant::new(seconds.parse().ok()?, nanos.parse().ok()?).ok()
     };
-    // First: 0 is 1970, as in Docker, and no age.
+    // Try Unix timestamps first: as in Docker, `0` means 1970 rather than a zero duration.
     let at = of_epoch();
     if at.is_none()
         && let Ok(age) = shoal_proto::units::duration::parse(text)
@@ -96,27 +100,31 @@ pub(crate) fn parse(text: &str) -> Result<Timestamp, String> {
     }
     let at = at.or_else(|| text.parse().ok()).or_else(|| local(text));
     let at: Instant = at.ok_or_else(|| {
-        format!("{text:?} is neither a time such as 2026-01-31T12:00:00Z nor an age such as 10m")
+        format!("invalid time {text:?}: expected a timestamp such as 2026-01-31T12:00:00Z or a \
+             relative time such as 10m")
     })?;
     Ok(Timestamp { seconds: at.as_second(), nanos: at.subsec_nanosecond() })
 }
 
-/// The same for a beginning, which a script's empty variable leaves open.
+/// Parses a `--since` value. An empty string, as from an unset shell variable, means no lower
+/// bound.
 ///
 /// # Errors
-/// As of [`parse`].
+///
+/// Returns an error if [`parse`] fails.
 pub(crate) fn since(text: &str) -> Result<Timestamp, String> {
     if text.is_empty() { Ok(Timestamp::default()) } else { parse(text) }
 }
 
-/// Without a zone, or without a time of day: `2026-01-31T12:00`, `2026-01-31`, `2026-01-31+01:00`.
+/// Parses a time without a zone or time of day: `2026-01-31T12:00`, `2026-01-31`,
+/// `2026-01-31+01:00`.
 fn local(text: &str) -> Option<Instant> {
     let of_day = |day: &str| day.parse::<Date>().ok().map(|day| day.at(0, 0, 0, 0));
     let here = |at: DateTime| at.to_zoned(TimeZone::system()).ok().map(|at| at.timestamp());
     if let Some(at) = text.parse::<DateTime>().ok().or_else(|| of_day(text)) {
         return here(at);
     }
-    // A day has ten letters.
+    // `YYYY-MM-DD` is ten characters long.
     let (day, zone) = text.split_at_checked(10)?;
     format!("{day}T00:00:00{zone}").parse().ok()
 }
@@ -126,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ages_in_dockers_words() {
+    fn formats_durations_like_docker() {
         for (seconds, text) in
             [(0, "Less than a second"), (5, "5 seconds"), (61, "About a minute"), (7300, "2 hours")]
         {
@@ -135,14 +143,14 @@ mod tests {
     }
 
     #[test]
-    fn columns_of_times_are_straight() {
+    fn fixed_format_has_nine_fractional_digits() {
         let tenth = Timestamp { seconds: 60, nanos: 100_000_000 };
         assert_eq!(rfc3339_fixed(&tenth), "1970-01-01T00:01:00.100000000Z");
         assert_eq!(rfc3339(&tenth), "1970-01-01T00:01:00.1Z");
     }
 
     #[test]
-    fn times_and_ages_are_read() {
+    fn parses_absolute_and_relative_times() {
         assert_eq!(parse("1970-01-01T00:01:00Z").unwrap().seconds, 60);
         assert_eq!(parse("60.25").unwrap(), Timestamp { seconds: 60, nanos: 250_000_000 });
         assert_eq!(parse("0").unwrap(), Timestamp::default());

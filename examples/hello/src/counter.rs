@@ -1,4 +1,4 @@
-//! Counts its requests, in a file that outlives it.
+//! A request counter that persists its count in a file.
 
 use std::fs;
 use std::io;
@@ -24,7 +24,7 @@ fn handle(path: &str, _client: SocketAddr) -> Response {
             Err(error) => text("500 Internal Server Error", format!("{FILE}: {error}\n")),
         },
         "/health" => text("200 OK", "ok\n".to_owned()),
-        _ => text("404 Not Found", "not here\n".to_owned()),
+        _ => text("404 Not Found", "not found\n".to_owned()),
     }
 }
 

@@ -1,4 +1,4 @@
-//! UDP, to look at a network with: who answers, and whether a flow stays with it.
+//! A UDP server and client for checking which replica responds and whether a flow sticks to it.
 
 use std::fs;
 use std::io;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// Answers each datagram with the host's name. Never ends.
+/// Replies to every datagram with the hostname. Returns only on error.
 pub(crate) fn serve(port: &str) -> io::Result<()> {
     let port: u16 = port.parse().map_err(io::Error::other)?;
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))?;
@@ -15,12 +15,12 @@ pub(crate) fn serve(port: &str) -> io::Result<()> {
     let mut buffer = [0; 1500];
     loop {
         let (_, client) = socket.recv_from(&mut buffer)?;
-        // A client that went away does not wait for it.
+        // A failed reply must not stop the server.
         let _ = socket.send_to(name.as_bytes(), client);
     }
 }
 
-/// Sends one datagram from that port and prints the answer.
+/// Sends one datagram from local port `from` and prints the reply.
 pub(crate) fn ask(address: &str, from: &str) -> io::Result<()> {
     let from: u16 = from.parse().map_err(io::Error::other)?;
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, from))?;

@@ -1,4 +1,4 @@
-//! As much HTTP/1.1 as the example needs: one request a connection.
+//! A minimal HTTP/1.1 server and client, with one request per connection.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -6,24 +6,24 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// A request line longer than this is refused.
+/// Maximum number of bytes read per request or header line.
 const MAX_LINE: u64 = 8192;
 
-/// What is sent back.
+/// An HTTP response.
 pub(crate) struct Response {
     pub(crate) status: &'static str,
     pub(crate) kind: &'static str,
     pub(crate) body: String,
 }
 
-/// Requests that are being answered.
+/// Number of requests in flight.
 static BUSY: AtomicUsize = AtomicUsize::new(0);
-/// Nobody asks any more when nobody has for this long: whoever told this program to stop has told
-/// those who balance to it before.
+/// Idle time after which no more requests are expected. The task is removed from load balancing
+/// before it is signaled to stop.
 const QUIET: Duration = Duration::from_millis(100);
 const LONGEST: Duration = Duration::from_secs(5);
 
-/// Waits until all requests have been answered.
+/// Waits for in-flight requests to finish, for at most [`LONGEST`].
 pub(crate) fn finish() {
     let begin = Instant::now();
     let mut quiet_since = begin;
@@ -35,9 +35,9 @@ pub(crate) fn finish() {
     }
 }
 
-/// Answers each request with what `handle` makes of its path and its client.
+/// Serves HTTP on `port`, calling `handle` with each request's path and client address.
 pub(crate) fn serve(port: u16, handle: fn(&str, SocketAddr) -> Response) -> io::Result<()> {
-    // Of both families, where the kernel has both.
+    // Listen on both IPv4 and IPv6 if the kernel supports it.
     let listener =
         TcpListener::bind(("::", port)).or_else(|_| TcpListener::bind(("0.0.0.0", port)))?;
     println!("listening on port {port}");
@@ -70,7 +70,7 @@ fn answer(stream: TcpStream, handle: fn(&str, SocketAddr) -> Response) -> io::Re
         _ => "",
     };
     let Response { status, kind, body } = match path {
-        "" => Response { status: "400 Bad Request", kind: "text/plain", body: "want GET\n".into() },
+        "" => Response { status: "400 Bad Request", kind: "text/plain", body: "only GET is supported\n".into() },
         path => handle(path, client),
     };
     println!("{} {:?} {status}", client.ip(), path);
@@ -84,14 +84,14 @@ fn answer(stream: TcpStream, handle: fn(&str, SocketAddr) -> Response) -> io::Re
 /// Fetches `http://HOST:PORT/PATH`; anything but 200 is an error.
 pub(crate) fn get(url: &str) -> io::Result<String> {
     let other = |what: &str| io::Error::other(format!("{url}: {what}"));
-    let rest = url.strip_prefix("http://").ok_or_else(|| other("want http://HOST:PORT/PATH"))?;
+    let rest = url.strip_prefix("http://").ok_or_else(|| other("invalid URL: expected http://HOST:PORT/PATH"))?;
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
     let mut stream = TcpStream::connect(host).map_err(|error| other(&error.to_string()))?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     write!(stream, "GET /{path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n")?;
     let mut response = String::new();
     stream.take(1 << 20).read_to_string(&mut response)?;
-    let (head, body) = response.split_once("\r\n\r\n").ok_or_else(|| other("no HTTP"))?;
+    let (head, body) = response.split_once("\r\n\r\n").ok_or_else(|| other("invalid HTTP response"))?;
     match head.split_whitespace().nth(1) {
         Some("200") => Ok(body.to_owned()),
         _ => Err(other(head.lines().next().unwrap_or_default())),

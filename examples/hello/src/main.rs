@@ -1,8 +1,13 @@
-//! The example's program: `hello web` shows a page, `hello counter` counts for it, `hello check
-//! URL` is a health check; `hello datagrams PORT` and `hello datagram ADDRESS:PORT FROM` are for looking
-//! at UDP. The standard library alone, so that the image holds one static file.
+//! The example application.
+//!
+//! - `hello web` serves a page.
+//! - `hello counter` counts the page's requests.
+//! - `hello check URL` runs a health check.
+//! - `hello datagrams PORT` and `hello datagram ADDRESS:PORT FROM` test UDP.
+//!
+//! It builds to a static binary, which is the only file in the image.
 
-#![allow(clippy::print_stdout, clippy::print_stderr)] // its log is what it prints
+#![allow(clippy::print_stdout, clippy::print_stderr)] // The example logs to stdout and stderr.
 
 mod counter;
 mod datagram;
@@ -12,8 +17,8 @@ mod web;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    // The first process of a container has no default for SIGTERM: without this it would be
-    // killed after the grace time.
+    // PID 1 ignores SIGTERM unless it installs a handler, so it would be killed after the grace
+    // period.
     match signal_hook::iterator::Signals::new([15, 2]) {
         Ok(mut signals) => {
             std::thread::spawn(move || {
@@ -22,7 +27,7 @@ fn main() -> ExitCode {
                 std::process::exit(0);
             });
         }
-        Err(error) => eprintln!("hello: can't take signals: {error}"),
+        Err(error) => eprintln!("hello: cannot install signal handlers: {error}"),
     }
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();

@@ -1,4 +1,4 @@
-//! The page: which replica answered, to whom, and how often all of them have.
+//! A web page that shows the responding replica, the client address and the total request count.
 
 use std::fs;
 use std::io;
@@ -28,7 +28,7 @@ fn handle(path: &str, client: SocketAddr) -> Response {
         }
         "/" => Response { status: "200 OK", kind: "text/html; charset=utf-8", body: page(client) },
         _ => {
-            Response { status: "404 Not Found", kind: "text/plain", body: "not here\n".to_owned() }
+            Response { status: "404 Not Found", kind: "text/plain", body: "not found\n".to_owned() }
         }
     }
 }
@@ -37,7 +37,7 @@ fn replica() -> String {
     fs::read_to_string("/etc/hostname").unwrap_or_default().trim().to_owned()
 }
 
-/// The container's own address: the one that packets leave from. Nothing is sent.
+/// Returns the container's outbound source address, without sending any packet.
 fn address() -> String {
     let own = UdpSocket::bind("0.0.0.0:0").and_then(|socket| {
         socket.connect("192.0.2.1:9")?;

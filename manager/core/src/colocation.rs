@@ -1,6 +1,8 @@
-//! Tasks that share namespaces or volumes with those of another service. Both are of one node: whoever shares some goes
-//! where the other is, and starts after it. A namespace goes with the container that it was made for, and whoever is in it
-//! is made anew with that. A volume without a name passes over to the next task of its slot, and whoever has it goes on.
+//! Co-location of tasks that share the namespaces or volumes of another service.
+//!
+//! A dependent task runs on the same node as its provider and starts after it. Namespaces die with
+//! the provider's container, so dependents are replaced along with it. Anonymous volumes are
+//! inherited by the next task in the provider's slot, so dependents keep running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,8 +18,8 @@ enum Share {
     Volumes,
 }
 
-/// The services that a task can only run beside, with what it shares. One that is to have no task has no volumes, and
-/// nobody waits for some.
+/// Returns the services that a task must be co-located with, and what it shares with each. Volume
+/// providers that are removed or scaled to zero are skipped.
 fn shared<'a>(store: &Store, spec: &'a TaskSpec) -> Vec<(&'a str, Share)> {
     let namespaces = spec.namespaces_of();
     let has_tasks = |name: &str| {
@@ -31,7 +33,8 @@ fn shared<'a>(store: &Store, spec: &'a TaskSpec) -> Vec<(&'a str, Share)> {
     shared.filter(|(service, share)| *share == Share::Namespaces || has_tasks(service)).collect()
 }
 
-/// Where those services have tasks: of one that is to be on every node only these nodes have a task.
+/// The nodes on which each provider service has tasks. A dependent global service only runs on
+/// these nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Hosts<'a>(Vec<(&'a str, BTreeSet<NodeId>)>);
 
@@ -41,18 +44,19 @@ impl<'a> Hosts<'a> {
         Self(shared.map(|(service, _)| (service, hosts(store, service))).collect())
     }
 
-    /// The first of the services that has no task on the node.
+    /// Returns the first provider service that has no task on `node`.
     pub(crate) fn lacking(&self, node: NodeId) -> Option<&'a str> {
         self.0.iter().find(|(_, hosts)| !hosts.contains(&node)).map(|(service, _)| *service)
     }
 }
 
-/// Whether its slot is wanted, and not only kept for its files.
+/// Returns whether the task's slot is active, rather than removed or retained only for its storage.
 fn is_in_service(task: &Task) -> bool {
     task.desired < TaskState::Remove && !task.dormant
 }
 
-/// A slot whose task has ended is where that was until the next has a place, which mostly is the same.
+/// Returns the nodes that host the service's slots. A slot whose task has terminated stays on that
+/// node until its replacement is scheduled, usually on the same node.
 fn hosts(store: &Store, service: &str) -> BTreeSet<NodeId> {
     let Some(service) = store.service_by_name(service) else { return BTreeSet::new() };
     let mut hosts = BTreeSet::new();
@@ -70,28 +74,29 @@ fn hosts(store: &Store, service: &str) -> BTreeSet<NodeId> {
     hosts
 }
 
-/// Of each service, the task that this one is to go with; none while there is none that has a node.
+/// Selects a provider task from each service that `task` is co-located with. The provider is `None`
+/// until a suitable task is scheduled.
 pub(crate) fn of<'a>(store: &'a Store, task: &'a Task) -> Vec<(&'a str, Option<&'a Arc<Task>>)> {
     let shared = shared(store, &task.spec).into_iter();
     shared.map(|(service, share)| (service, choose(store, task, service, share))).collect()
 }
 
-/// How well somebody goes with a task; none: not at all.
+/// Ranks a candidate provider task. Higher is better; `None` means unusable.
 fn rank(one: &Task, share: Share) -> Option<u8> {
     use TaskState::{Complete, Failed, Running, Shutdown, Starting};
     match (share, one.state()) {
-        // One that is about to go, or may never run, is no companion while there is a better one.
+        // Prefer a task that should be running over one that may never start.
         (Share::Namespaces, _) => one.is_live().then(|| u8::from(one.desired == Running)),
         (Share::Volumes, _) if !is_in_service(one) => None,
         (Share::Volumes, Starting | Running) => Some(2),
         (Share::Volumes, _) if one.is_live() => Some(1),
-        // What it had is there until the next of its slot has it.
+        // A terminated task's volumes remain until its successor inherits them.
         (Share::Volumes, Complete | Failed | Shutdown) => Some(0),
         (Share::Volumes, _) => None,
     }
 }
 
-/// Of each slot of a service, whoever goes best with a task.
+/// Returns the best provider for `task` in each slot of `service`.
 fn by_slot<'a>(
     store: &'a Store,
     task: &Task,
@@ -116,14 +121,15 @@ fn by_slot<'a>(
     by_slot.into_iter().map(|(slot, (_, one))| (slot, one)).collect()
 }
 
-/// The one in its own slot, which is waited for; where the other service has fewer, they are shared out in turn.
+/// Selects the provider with the same slot number, or `None` while that slot is pending. If the
+/// provider service has fewer slots, they are assigned round-robin.
 fn choose<'a>(store: &'a Store, task: &Task, service: &str, share: Share) -> Option<&'a Arc<Task>> {
     let service = store.service_by_name(service)?;
     let by_slot = by_slot(store, task, service, share);
     if let Some(&own) = by_slot.get(&task.slot) {
         return Some(own);
     }
-    // One that is bound to its node goes with whatever is there.
+    // A task pinned to a node uses any provider on that node.
     if task.only_node.is_none() && has_slot(store, service, task.slot) {
         return None;
     }
@@ -132,16 +138,16 @@ fn choose<'a>(store: &'a Store, task: &Task, service: &str, share: Share) -> Opt
     by_slot.into_values().nth(usize::try_from(turn).unwrap_or(0))
 }
 
-/// The one that has by now what the task was given of a companion: the volumes are their slot's.
+/// Returns the task that now owns the volumes of the provider's slot.
 fn heir<'a>(store: &'a Store, task: &Task, of: &Companion) -> Option<&'a Arc<Task>> {
     let service = store.service_by_name(&of.service)?;
     by_slot(store, task, service, Share::Volumes).remove(&of.slot)
 }
 
-/// Whether the service has that slot, or is about to: what is not there now has ended, has no node yet, or is
-/// still to be made.
+/// Returns whether the service has `slot` or is about to create it, even if the slot has no usable
+/// task yet.
 fn has_slot(store: &Store, service: &Service, slot: Slot) -> bool {
-    // Nobody knows whether the node of a global service's task comes back, and nothing takes its place.
+    // A global service's lost task is never replaced, and its node may never return.
     let is_kept =
         |one: &&Arc<Task>| is_in_service(one) && !(service.is_global() && store.is_lost(one));
     let kept = store.service_tasks(service.id).filter(is_kept);
@@ -153,8 +159,8 @@ fn has_slot(store: &Store, service: &Service, slot: Slot) -> bool {
     slots.contains(&slot) || is_to_come
 }
 
-/// The service of which this task has something that is gone, or is about to go; or which had no task when this one
-/// got its place, and has now.
+/// Returns a provider service that requires `task` to be replaced: either its shared resources are
+/// going away, or it had no task when `task` was scheduled and has one now.
 pub(crate) fn lost<'a>(store: &Store, task: &'a Task) -> Option<&'a str> {
     let namespaces = task.spec.namespaces_of();
     let is_there = |one: &&Companion| {
@@ -174,8 +180,8 @@ pub(crate) fn lost<'a>(store: &Store, task: &'a Task) -> Option<&'a str> {
     })
 }
 
-/// Whether the volumes of one that has ended are still those of its service. The next of its slot has them on the
-/// same node. Each run of a job has others.
+/// Returns whether a terminated provider's volumes still belong to its slot. A successor on the
+/// same node inherits them, but each job run gets new volumes.
 fn are_taken_over(store: &Store, task: &Task, ended: &Companion) -> bool {
     let Some(service) = store.service_by_name(&ended.service) else { return false };
     let Some(next) = heir(store, task, ended) else { return false };
@@ -184,20 +190,20 @@ fn are_taken_over(store: &Store, task: &Task, ended: &Companion) -> bool {
     let since = store.task(ended.task).map_or(task.order(), |ended| ended.order());
     let mut later =
         store.service_tasks(service.id).filter(|one| one.slot == ended.slot && one.order() > since);
-    // The slot was taken away in between.
+    // The slot was removed and recreated in the meantime.
     let has_begun_anew = later.any(|one| one.predecessors.is_empty());
     next.id == ended.task || (next.node == task.node && goes_on && !has_begun_anew)
 }
 
-/// What a task waits for whose companions have no container yet, in words. One that has no place yet has
-/// none either.
+/// Returns a waiting message if a provider has no container yet. An unscheduled task always waits
+/// for its providers.
 pub(crate) fn unmet(store: &Store, spec: &TaskSpec, task: Option<&Task>) -> Option<String> {
     let companion = |service: &str, share: Share| {
         let task = task?;
         let known = task.companions.iter().find(|one| one.service == service);
         let companion = match (share, known) {
             (Share::Namespaces, known) => store.task(known?.task),
-            // Another may have taken its place since.
+            // The original provider may have been replaced.
             (Share::Volumes, Some(known)) => heir(store, task, known),
             (Share::Volumes, None) => choose(store, task, service, share),
         };
@@ -211,5 +217,5 @@ pub(crate) fn unmet(store: &Store, spec: &TaskSpec, task: Option<&Task>) -> Opti
         })
     };
     let missing = shared(store, spec).into_iter().find(|one| !has_container(one));
-    missing.map(|(service, _)| format!("waits for the container of {service}"))
+    missing.map(|(service, _)| format!("waiting for the container of {service}"))
 }

@@ -1,4 +1,4 @@
-//! Single containers on networks of the cluster: their addresses are the cluster's to give.
+//! Attaches standalone containers to cluster networks and allocates their addresses.
 
 use std::sync::Arc;
 
@@ -11,81 +11,86 @@ use crate::dispatch::status_validation::LONGEST_NAME;
 use crate::lookup::{self, LookupError};
 use crate::store::{Attachment, Changes, Container, Meta, Object, Store};
 
-/// Where a node wants one of its containers to be.
+/// A node's request to set the cluster networks of a standalone container.
 #[derive(Debug, Clone)]
 pub struct Placement {
-    /// The node.
+    /// The requesting node.
     pub node: NodeId,
-    /// The container.
+    /// The container ID.
     pub id: ContainerId,
-    /// What it is called on all of its networks; the first is its name.
+    /// DNS names on all networks. The first is the container name.
     pub names: Vec<String>,
-    /// By name or id; none: it leaves them all.
+    /// Networks by name or ID. Empty to detach from all networks.
     pub networks: Vec<NetworkAttachmentSpec>,
-    /// Its names are resolved while it does.
+    /// Whether the container is running. Its DNS names only resolve while it runs.
     pub running: bool,
 }
 
-/// Containers of one node on the cluster's networks, so that none takes all addresses.
+/// Maximum number of attached containers per node, so that one node cannot exhaust all addresses.
 const MOST: usize = 4096;
 const MOST_NAMES: usize = 256;
-/// Bytes that the names of all of them take on each other node: each once for each network, with what goes with it.
+/// Maximum bytes that one node's container names may occupy on each peer. Each name counts once per
+/// network, plus a fixed overhead.
 const ROOM_FOR_NAMES: usize = 8 << 20;
 const BESIDE_A_NAME: usize = 64;
 
-/// Why a container can't be on a network.
+/// Error returned when a container cannot be attached to a network.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PlaceError {
-    /// No network goes by that name.
+    /// The network lookup failed.
     #[error(transparent)]
     Lookup(#[from] LookupError),
-    /// Its node is not in the cluster, or it is another node's.
-    #[error("container {id} is not of this node")]
+    /// The node is not in the cluster, or the container belongs to another node.
+    #[error("container {id} does not belong to this node")]
     Foreign {
-        /// Its id.
+        /// The container ID.
         id: ContainerId,
     },
-    /// The network is for services alone.
+    /// The network only accepts service tasks.
     #[error(
-        "network {name} takes no single containers; in a compose file \"attachable: true\" lets it, and \
-         ctl network create does unless told otherwise"
+        "network {name} is not attachable by standalone containers; set \"attachable: true\" in \
+         the compose file, or use ctl network create, which enables it by default"
     )]
     NotAttachable {
         /// The network's name.
         name: String,
     },
-    /// What it is called all nodes on its networks are told.
+    /// The container's names are too many, too long or contain control characters.
     #[error(
-        "a container has up to {MOST_NAMES} names and aliases of up to {LONGEST_NAME} bytes each, without control characters"
+        "invalid container names: at most {MOST_NAMES} names and aliases of up to {LONGEST_NAME} \
+         bytes each are allowed, without control characters"
     )]
     Names,
-    /// More than a host runs.
-    #[error("this node has {MOST} containers on the cluster's networks already; remove some")]
+    /// The node has reached its limit of attached containers.
+    #[error("this node has reached the limit of {MOST} containers on cluster networks; remove some \
+         containers")]
     TooMany,
-    /// More than other nodes are to serve for one.
+    /// The node has exceeded its quota for container names.
     #[error(
         "this node's containers have too many names on the cluster's networks; remove some containers or aliases"
     )]
     TooManyNames,
-    /// It is named twice.
+    /// A network is listed twice.
     #[error("network {name} is given twice")]
     Twice {
         /// The network's name.
         name: String,
     },
-    /// There is no address for it: in words.
+    /// No address could be allocated.
     #[error("{reason}")]
     Address {
-        /// Which rule the address breaks.
+        /// The reason why allocation failed.
         reason: String,
     },
 }
 
-/// States the change that puts a container on those networks and takes it off all others. What it
-/// has already it keeps. Returns its places in the order of the request.
+/// Records the change that attaches a container to exactly the requested networks. Existing
+/// attachments keep their addresses. Returns the attachments in request order.
 ///
 /// # Errors
-/// A network is unknown, takes no single containers, or has no address for it.
+///
+/// Returns an error if a network is unknown, not attachable or has no available address, if the
+/// container belongs to another node, or if a limit is exceeded.
 pub fn place(
     store: &Store,
     wanted: &Placement,
@@ -159,7 +164,7 @@ pub fn place(
     Ok(networks)
 }
 
-/// What a container takes of [`ROOM_FOR_NAMES`].
+/// Returns the bytes that a container counts against [`ROOM_FOR_NAMES`].
 fn room_for(names: &[String], networks: &[Attachment]) -> usize {
     let all = networks.iter().flat_map(|one| names.iter().chain(&one.aliases));
     all.map(|name| name.len() + BESIDE_A_NAME).sum()
@@ -175,7 +180,7 @@ mod tests {
 
     const NODE: NodeId = NodeId::from_bits(1);
 
-    /// Node 1 and the networks `a` and `b`; `b` is for services alone.
+    /// Creates a cluster with node 1, attachable network `a` and non-attachable network `b`.
     fn cluster() -> Cluster {
         let mut cluster = Cluster::default();
         cluster.put(node(1));
@@ -208,7 +213,7 @@ mod tests {
         let placed = cluster.commit(|store, context, changes| {
             let mut own = Changes::default();
             let placed = place(store, wanted, context, &mut own);
-            // What was stated before an error is never committed.
+            // Changes recorded before an error are never committed.
             if placed.is_ok() {
                 *changes = own;
             }
@@ -220,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_kept_until_the_container_leaves_and_not_given_again_at_once() {
+    fn addresses_are_stable_and_not_reused_immediately() {
         let mut cluster = cluster();
         let first = put(&mut cluster, &wanted(7, &[("a", "")])).unwrap();
         assert_eq!(first, put(&mut cluster, &wanted(7, &[("a", "")])).unwrap());
@@ -229,14 +234,14 @@ mod tests {
         assert!(put(&mut cluster, &wanted(7, &[])).unwrap().is_empty());
         let third = put(&mut cluster, &wanted(9, &[("a", "")])).unwrap();
         assert!(third != first && third != second, "{first:?} {second:?} {third:?}");
-        // Asked for, it is there.
+        // The freed address can still be requested explicitly.
         assert_eq!(put(&mut cluster, &wanted(10, &[("a", &first[0])])).unwrap(), first);
         let taken = put(&mut cluster, &wanted(11, &[("a", &first[0])])).unwrap_err();
         assert!(taken.contains("is held by container"), "{taken}");
     }
 
     #[test]
-    fn a_node_has_so_much_room_for_names() {
+    fn enforces_per_node_name_quota() {
         let mut cluster = cluster();
         let called = |id, name: String| Placement {
             names: vec![name; MOST_NAMES],
@@ -252,10 +257,10 @@ mod tests {
     }
 
     #[test]
-    fn what_can_not_be_is_refused_with_its_reason() {
+    fn rejects_invalid_attachments() {
         for (networks, words) in [
             (&[("none", "")][..], "no such network: none"),
-            (&[("b", "")], "network b takes no single containers"),
+            (&[("b", "")], "network b is not attachable by standalone containers"),
             (&[("a", ""), ("a", "")], "network a is given twice"),
             (&[("a", "1.2.3.4")], "address 1.2.3.4 is not in network a"),
             (&[("a", "x")], "\"x\" is not an address"),
@@ -267,11 +272,11 @@ mod tests {
         }
         let mut cluster = cluster();
         let foreign = Placement { node: NodeId::from_bits(2), ..wanted(7, &[("a", "")]) };
-        assert!(put(&mut cluster, &foreign).unwrap_err().contains("is not of this node"));
+        assert!(put(&mut cluster, &foreign).unwrap_err().contains("does not belong to this node"));
     }
 
     #[test]
-    fn a_place_can_be_asked_for_by_its_ipv6_address() {
+    fn attaches_by_static_ipv6_address() {
         let mut cluster = cluster();
         let spec = NetworkSpec {
             name: "c".to_owned(),
@@ -291,10 +296,10 @@ mod tests {
         };
         let first = put(&mut cluster, &with(7, "", "fd00:9::7")).unwrap();
         assert_eq!(first, ["10.9.0.7"]);
-        assert_eq!(put(&mut cluster, &with(7, "", "fd00:9::7")).unwrap(), first, "it keeps it");
+        assert_eq!(put(&mut cluster, &with(7, "", "fd00:9::7")).unwrap(), first, "the container keeps its address");
         assert_eq!(put(&mut cluster, &with(7, "10.9.0.7", "fd00:9::7")).unwrap(), first);
         for (wanted, words) in [
-            (with(8, "10.9.0.8", "fd00:9::9"), "with 10.9.0.8 goes fd00:9::8"),
+            (with(8, "10.9.0.8", "fd00:9::9"), "the IPv6 address for 10.9.0.8 is fd00:9::8"),
             (with(8, "", "fd00:9::7"), "address 10.9.0.7 of network c is held by container c7"),
             (with(8, "", "fd00:8::7"), "address fd00:8::7 is not in network c (fd00:9::/64)"),
         ] {
@@ -307,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_of_the_networks_range_and_a_full_one_says_so() {
+    fn allocates_from_ip_range_and_reports_exhaustion() {
         let mut cluster = cluster();
         let spec = NetworkSpec {
             name: "c".to_owned(),
@@ -319,12 +324,12 @@ mod tests {
         cluster.commit(|store, context, changes| {
             network::create(store, spec, context, changes).unwrap()
         });
-        // One that was asked for is no reason to begin behind it.
+        // A static address outside the range does not move the cursor.
         assert_eq!(put(&mut cluster, &wanted(7, &[("c", "10.9.0.200")])).unwrap(), ["10.9.0.200"]);
         for (id, address) in [(8, "10.9.0.64"), (9, "10.9.0.65"), (10, "10.9.0.66")] {
             assert_eq!(put(&mut cluster, &wanted(id, &[("c", "")])).unwrap(), [address]);
         }
-        // One just freed is not the next given.
+        // A freed address is not reused immediately.
         assert!(put(&mut cluster, &wanted(8, &[])).unwrap().is_empty());
         for (id, address) in [(11, "10.9.0.67"), (12, "10.9.0.64")] {
             assert_eq!(put(&mut cluster, &wanted(id, &[("c", "")])).unwrap(), [address]);
@@ -337,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_stays_while_a_container_is_on_it_and_a_node_goes_with_its_containers() {
+    fn container_blocks_network_removal_and_is_removed_with_node() {
         let mut cluster = cluster();
         put(&mut cluster, &wanted(7, &[("a", "")])).unwrap();
         let a = cluster.store.network_by_name("a").unwrap().clone();

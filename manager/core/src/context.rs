@@ -1,4 +1,4 @@
-//! What a control loop gets from outside: the time and random bits.
+//! Time and randomness injected into the control loops.
 
 use std::time::SystemTime;
 
@@ -9,24 +9,24 @@ use shoal_proto::api::time::timestamp;
 pub struct Context<'a> {
     /// The time at which the run happens.
     pub now: SystemTime,
-    /// Random bits for ids.
+    /// Source of random bits for IDs.
     pub random: &'a mut (dyn FnMut() -> u128 + Send),
 }
 
 impl Context<'_> {
-    /// The time as the store's objects hold it.
+    /// Returns the current time as a protobuf timestamp.
     #[must_use]
     pub fn stamp(&self) -> Timestamp {
         timestamp(self.now)
     }
 
-    /// Random bits for a new id.
+    /// Returns random bits for a new ID.
     pub fn bits(&mut self) -> u128 {
         (self.random)()
     }
 }
 
-/// When to look again, of two times; none: not before something happens.
+/// Returns the earlier of two optional wake-up times.
 pub(crate) fn earliest(a: Option<SystemTime>, b: Option<SystemTime>) -> Option<SystemTime> {
     match (a, b) {
         (Some(a), Some(b)) => Some(a.min(b)),

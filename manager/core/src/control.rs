@@ -1,5 +1,5 @@
-//! Runs the control loops over a view of the store, one after the other: each sees what those
-//! before it decided, and all that they decide commits as one change set.
+//! Runs the control loops in sequence over a view of the store. Each loop sees the changes of the
+//! preceding loops, and all changes commit as one change set.
 
 mod conflict;
 mod dependents;
@@ -17,45 +17,46 @@ use crate::scheduler::Scheduler;
 use crate::store::{Change, Changes, Conflict, Event, Key, Object, Store};
 use dependents::Followers;
 
-/// Objects that one pass changes before further tasks wait for the next: a raft entry has an end, and
-/// agents shall not wait for the last task of thousands to be placed.
+/// Number of changed objects per pass after which further tasks are deferred. This bounds the Raft
+/// entry size and lets agents start before thousands of tasks are scheduled.
 const MOST: usize = 2000;
-/// After a pass that was too large, each that commits lets the next be larger by this.
+/// Amount by which a reduced batch limit grows after each successful commit.
 const MORE: usize = MOST / 20;
 
-/// The control loops of a leader, with what has changed since they last ran.
+/// The leader's control loops and the objects that need reconciliation.
 #[derive(Debug)]
 pub struct Control {
-    /// Objects that a pass changes before further tasks wait.
+    /// Current limit on changed objects per pass.
     most: usize,
     allocator: Allocator,
     services: BTreeSet<ServiceId>,
     stacks: BTreeSet<StackId>,
-    /// Services to look at again at a time, whatever happens until then.
+    /// Services with a timed reconciliation, and when it is due.
     waiting: BTreeMap<ServiceId, SystemTime>,
     /// When the loops last ran.
     ran_at: SystemTime,
-    /// Services that have one task of the newest spec in each slot, all of them on their way to
-    /// running or there: that one gets further is no news to their own loop.
+    /// Services with exactly one up-to-date task starting or running in each slot. Normal task
+    /// progress does not trigger their reconciliation.
     settled: BTreeSet<ServiceId>,
     followers: Followers,
     memory: Memory,
     scheduler: Scheduler,
-    /// Whether a version of a secret or config may have come out of use.
+    /// Whether a payload version may have become unused.
     has_old_payloads: bool,
 }
 
-/// What one run decided.
+/// The result of one run of the control loops.
 #[derive(Debug, Default)]
 pub struct Pass {
-    /// To be committed, whole or not at all.
+    /// Changes to commit atomically.
     pub changes: Vec<Change>,
-    /// When to run again at the latest.
+    /// Deadline for the next run.
     pub wake_at: Option<SystemTime>,
 }
 
 impl Control {
-    /// Loops that look at everything first, as a new leader must.
+    /// Creates the control loops with every object queued for reconciliation, as a new leader
+    /// requires.
     #[must_use]
     pub fn new(store: &Store) -> Self {
         let mut control = Self {
@@ -75,18 +76,19 @@ impl Control {
         control
     }
 
-    /// What a pass decided was too large for one entry: the next ones are smaller.
+    /// Halves the batch limit after a pass was too large for one Raft entry.
     pub fn decide_less(&mut self) {
         self.most = (self.most / 2).max(1);
     }
 
-    /// A pass has committed.
+    /// Raises the batch limit after a successful commit.
     pub fn committed(&mut self) {
         self.most = (self.most + MORE).min(MOST);
     }
 
-    /// Somebody was faster. Returns what is left to try of the changes that were to commit; what the conflict
-    /// is about is decided on again in the next pass. None: all of it is, and [`Self::resync`] is to be called.
+    /// Handles a write conflict by requeuing the affected services and returning the remaining
+    /// changes to retry. Returns `None` if the whole pass must be discarded; the caller must then
+    /// call [`Self::resync`].
     pub fn give_way(
         &mut self,
         store: &Store,
@@ -103,7 +105,7 @@ impl Control {
         Some(left)
     }
 
-    /// Looks at everything again: commits were missed.
+    /// Queues every object for reconciliation. Used after missing commits.
     pub fn resync(&mut self, store: &Store) {
         self.services.extend(store.services().map(|service| service.id));
         self.settled.clear();
@@ -114,7 +116,7 @@ impl Control {
         self.has_old_payloads = true;
     }
 
-    /// Notes what a commit has changed. Every commit is to be told of, in order.
+    /// Queues the objects affected by a commit. Must be called for every commit, in order.
     pub fn observe(&mut self, store: &Store, events: &[Event]) {
         self.scheduler.observe(store.version(), events);
         for event in events {
@@ -130,7 +132,7 @@ impl Control {
                 Event::Deleted(Object::Service(service)) => self.followers.remove(service.id),
                 _ => {}
             }
-            // A stack that is removed hands them over by parts.
+            // A stack that is being removed releases its payloads in batches.
             if let Event::Put { old: Some(Object::Payload(old)), .. } = event {
                 self.stacks.extend(old.stack);
             }
@@ -150,7 +152,7 @@ impl Control {
                 }
                 Object::Stack(stack) => drop(self.stacks.insert(stack.id)),
                 Object::Network(network) => self.stacks.extend(network.stack),
-                // What is on a node that is lost or to be emptied is made anew elsewhere.
+                // Tasks on a down or drained node must be rescheduled.
                 Object::Node(node) => {
                     let there = store.node_tasks(node.id).map(|task| task.service);
                     for service in there.chain(self.followers.global()) {
@@ -171,12 +173,15 @@ impl Control {
         self.services.extend(self.followers.dependents(name));
     }
 
-    /// Decides. `store` is as of the last commit observed. What it looked at counts as seen; when the
-    /// changes don't commit, call [`Self::give_way`] or [`Self::resync`]. `uptime` counts from any origin on a clock that nobody sets.
+    /// Runs one pass of all control loops. `store` must be at the last observed commit, and
+    /// `uptime` must come from a monotonic clock.
+    ///
+    /// Processed objects are dequeued, so call [`Self::give_way`] or [`Self::resync`] if the
+    /// changes fail to commit.
     pub fn run(&mut self, store: &Store, uptime: Duration, context: &mut Context<'_>) -> Pass {
         self.memory.observe(store, uptime);
         let mut view = View::new(store.clone(), self.most);
-        // The times that were waited for are of a clock that has been set back since.
+        // If the wall clock moved backward, the stored deadlines are no longer valid.
         let is_set_back = context.now < std::mem::replace(&mut self.ran_at, context.now);
         let is_due = |at: &SystemTime| is_set_back || *at <= context.now;
         let due = self.waiting.iter().filter(|(_, at)| is_due(at)).map(|(id, _)| *id);
@@ -208,7 +213,7 @@ impl Control {
             let Some(stack) = view.store.stack(id).cloned() else { continue };
             let mut changes = Changes::default();
             orchestrator::reconcile_stack(&view.store, &stack, context, &mut changes);
-            // Its services may be too large for one entry together.
+            // The stack's services may not all fit in one Raft entry.
             if !view.take_some(changes, |_| true) {
                 self.stacks.insert(id);
             }
@@ -244,11 +249,11 @@ impl Control {
     }
 }
 
-/// The store as it will be when what was decided so far commits.
+/// The store with the current pass's uncommitted changes applied.
 struct View {
     store: Store,
     decided: Vec<Change>,
-    /// What is changed by that.
+    /// Keys of the objects changed so far.
     changed: BTreeSet<Key>,
     most: usize,
 }
@@ -262,16 +267,17 @@ impl View {
         self.changed.len() >= self.most
     }
 
-    /// Adds what a loop has decided. False when some tasks have to wait for the next pass: whatever comes
-    /// after in this one builds on what has its place, so that the pass commits as a whole.
+    /// Applies a loop's changes to the view. Returns `false` if some tasks were deferred to the
+    /// next pass. Later loops only see the applied changes, so the pass stays consistent.
     fn take(&mut self, changes: Changes) -> bool {
         self.take_some(changes, |key| matches!(key, Key::Task(_)))
     }
 
-    /// The same where other objects may wait too.
+    /// Applies changes to the view. Once the batch is full, defers those whose key matches
+    /// `may_wait` and returns `false`.
     fn take_some(&mut self, changes: Changes, may_wait: impl Fn(Key) -> bool) -> bool {
         let changes = changes.into_vec();
-        // Versions inside a pass are the view's own; `merge` puts the committed ones back.
+        // Versions in the view are provisional; `merge` restores the committed versions.
         let version = self.store.version() + 1;
         let new = changes.iter().filter_map(Change::changed);
         let new: BTreeSet<Key> = new.filter(|key| !self.changed.contains(key)).collect();
@@ -281,12 +287,12 @@ impl View {
             self.decided.extend(changes);
             return true;
         }
-        // A revision and what it is of go together, or not at all.
+        // A revision and its service must be applied atomically.
         if fits && changes.iter().any(|one| matches!(one.changed(), Some(Key::Revision(_)))) {
             return true;
         }
-        // One by one. A decision that contradicts one made before it in the same pass waits for the next:
-        // the commit in between makes its objects dirty again.
+        // Apply the changes individually. A change that conflicts with an earlier change in this
+        // pass is dropped; the commit requeues its objects.
         let mut has_all = true;
         for change in changes {
             let key = change.changed();
@@ -302,15 +308,15 @@ impl View {
     }
 }
 
-/// One change an object, against the version that is committed. Deletions come first: what they
-/// free may be given again in the same set.
+/// Collapses the changes to one per object, based on the committed versions. Deletions precede puts
+/// so that freed resources can be reused in the same change set.
 fn merge(committed: &Store, decided: Vec<Change>) -> Vec<Change> {
     let mut order: Vec<Key> = Vec::new();
     let mut last: BTreeMap<Key, Change> = BTreeMap::new();
     let mut expected: BTreeMap<Key, u64> = BTreeMap::new();
     for change in decided {
         if let Change::Expect { key, version } = change {
-            // What it rests on is of the store as committed.
+            // Preconditions refer to the committed store.
             expected.insert(key, version);
         } else if let Some(key) = change.changed()
             && last.insert(key, change).is_none()
@@ -324,7 +330,7 @@ fn merge(committed: &Store, decided: Vec<Change>) -> Vec<Change> {
             let committed = committed.object(key).map_or(0, |object| object.meta().version);
             match last.remove(&key)? {
                 Change::Put { object, .. } => Some(Change::Put { expected: committed, object }),
-                // Made and taken away again within the pass.
+                // The object was created and deleted within this pass.
                 Change::Delete { .. } if committed == 0 => None,
                 Change::Delete { key, .. } => Some(Change::Delete { expected: committed, key }),
                 other @ (Change::Report { .. }
@@ -335,10 +341,10 @@ fn merge(committed: &Store, decided: Vec<Change>) -> Vec<Change> {
         })
         .collect();
     let nodes: BTreeSet<Key> = merged.iter().filter_map(node_of).collect();
-    // Others were to have tasks that wait.
+    // Drop preconditions on nodes whose task assignments were deferred.
     let expected = expected.into_iter().filter(|(key, _)| nodes.contains(key));
     merged.extend(expected.map(|(key, version)| Change::Expect { version, key }));
-    // What is expected is of before the set: it comes first.
+    // Preconditions describe the state before the change set, so they come first.
     merged.sort_by_key(|change| match change {
         Change::Expect { .. } => 0,
         Change::Delete { .. } => 1,
@@ -347,7 +353,7 @@ fn merge(committed: &Store, decided: Vec<Change>) -> Vec<Change> {
     merged
 }
 
-/// Where the change puts a task.
+/// Returns the node of the task that `change` writes, if any.
 fn node_of(change: &Change) -> Option<Key> {
     match change {
         Change::Put { object: Object::Task(task), .. } => task.node.map(Key::Node),

@@ -1,4 +1,4 @@
-//! When a job that is run again and again is due: cron's five fields in a time zone.
+//! Job schedules: five-field cron expressions with a time zone.
 
 use std::str::FromStr;
 use std::time::SystemTime;
@@ -9,35 +9,35 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
 use shoal_proto::v1::Schedule as Spec;
 
-/// A text that is no schedule.
+/// An invalid job schedule.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScheduleError {
-    /// Cron's fields.
+    /// The cron expression is malformed.
     #[error(
-        "the schedule {text:?} can't be read: {reason}; want minute, hour, day of the month, month \
-         and day of the week, as in \"*/5 * * * *\", or @hourly, @daily, @weekly, @monthly"
+        "invalid schedule {text:?}: {reason}; expected minute, hour, day of the month, month and \
+         day of the week, as in \"*/5 * * * *\", or @hourly, @daily, @weekly, @monthly"
     )]
     Cron {
-        /// As given.
+        /// The cron expression.
         text: String,
-        /// What is wrong with it.
+        /// The parser's error message.
         reason: String,
     },
-    /// It never comes.
-    #[error("the schedule {text:?} never comes")]
+    /// The schedule has no future occurrence.
+    #[error("the schedule {text:?} never matches a date")]
     Never {
-        /// As given.
+        /// The cron expression.
         text: String,
     },
-    /// A zone that nobody knows.
-    #[error("the time zone {name:?} is unknown; want one such as Europe/Berlin")]
+    /// The time zone is unknown.
+    #[error("the time zone {name:?} is unknown; expected an IANA name such as Europe/Berlin")]
     Zone {
-        /// As given.
+        /// The time zone name.
         name: String,
     },
 }
 
-/// A schedule that was understood.
+/// A parsed schedule.
 #[derive(Debug, Clone)]
 pub struct Schedule {
     cron: Cron,
@@ -45,10 +45,11 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// Reads it.
+    /// Parses a schedule spec.
     ///
     /// # Errors
-    /// Its fields are none, or there is no such time zone.
+    ///
+    /// Returns an error if the cron expression is malformed or the time zone is unknown.
     pub fn of(spec: &Spec) -> Result<Self, ScheduleError> {
         let parser =
             CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).build();
@@ -66,10 +67,11 @@ impl Schedule {
         Ok(Self { cron, zone })
     }
 
-    /// Whether it ever comes after that time.
+    /// Checks that the schedule has an occurrence after `now`.
     ///
     /// # Errors
-    /// It does not.
+    ///
+    /// Returns an error if the job would never run.
     pub fn check(&self, now: SystemTime) -> Result<(), ScheduleError> {
         match self.after(now) {
             Some(_) => Ok(()),
@@ -81,14 +83,14 @@ impl Schedule {
         Some(Timestamp::try_from(at).ok()?.to_zoned(self.zone.clone()))
     }
 
-    /// The first time after that one.
+    /// Returns the first occurrence strictly after `at`.
     #[must_use]
     pub fn after(&self, at: SystemTime) -> Option<SystemTime> {
         let next = self.cron.find_next_occurrence(&self.zoned(at)?, false).ok()?;
         Some(next.timestamp().into())
     }
 
-    /// The last time that is not after that one.
+    /// Returns the last occurrence at or before `at`.
     #[must_use]
     pub fn until(&self, at: SystemTime) -> Option<SystemTime> {
         let last = self.cron.find_previous_occurrence(&self.zoned(at)?, true).ok()?;
@@ -118,13 +120,13 @@ mod tests {
     }
 
     #[test]
-    fn times_come_in_their_time_zone() {
+    fn occurrences_respect_time_zone() {
         for (cron, zone, from, wanted) in [
             ("*/5 * * * *", "", "2026-01-01T00:01:00Z", "2026-01-01T00:05:00Z"),
             ("*/5 * * * *", "", "2026-01-01T00:05:00Z", "2026-01-01T00:10:00Z"),
             ("@daily", "", "2026-01-01T00:01:00Z", "2026-01-02T00:00:00Z"),
             ("30 6 * * 1-5", "Europe/Berlin", "2026-07-03T12:00:00Z", "2026-07-06T04:30:00Z"),
-            // The clocks go forward: half past two is not there that day.
+            // Daylight saving time starts on this day.
             ("0 12 * * *", "Europe/Berlin", "2026-03-28T12:00:00Z", "2026-03-29T10:00:00Z"),
         ] {
             assert_eq!(next(cron, zone, from), Some(at(wanted)), "{cron} {zone} from {from}");
@@ -135,12 +137,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_schedule_is_told_why() {
+    fn rejects_invalid_schedules() {
         for (cron, zone, words) in [
-            ("* * * *", "", "can't be read"),
-            ("* * * * * *", "", "can't be read"),
-            ("61 * * * *", "", "can't be read"),
-            ("every day", "", "can't be read"),
+            ("* * * *", "", "invalid schedule"),
+            ("* * * * * *", "", "invalid schedule"),
+            ("61 * * * *", "", "invalid schedule"),
+            ("every day", "", "invalid schedule"),
             ("@daily", "Mars/Base", "the time zone \"Mars/Base\" is unknown"),
         ] {
             let (cron, time_zone) = (cron.to_owned(), zone.to_owned());

@@ -1,4 +1,5 @@
-//! What the control API does to stacks and services: one atomic change each, checked first.
+//! Control API operations on stacks and services. Each is validated and then committed as one
+//! atomic change.
 
 mod attachments;
 mod conflicts;

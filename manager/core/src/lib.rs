@@ -1,8 +1,8 @@
-//! What the cluster thinks: the store and the control loops over it.
+//! The cluster's core logic: the store and the control loops that operate on it.
 //!
-//! Pure: no clock, no sockets, no files, no randomness. Times and random bits come in as
-//! arguments, changes go out, and nothing here waits. The loops never call each other; they meet
-//! in the store ([`control`] runs them one after the other over a view that each one updates).
+//! This crate is pure: it uses no clocks, sockets, files or randomness, and never blocks. Time and
+//! random bits are passed in, and changes are returned. The loops never call each other; they
+//! communicate through the store ([`control`] runs them in sequence over a shared view).
 
 pub mod allocator;
 mod colocation;

@@ -1,5 +1,5 @@
-//! Finds objects by what people type. As in Docker the nearest counts: a whole id, a whole name, the beginning of an id
-//! that only one has.
+//! Resolves user-supplied names to objects. As in Docker, a full ID takes precedence over a name,
+//! which takes precedence over a unique ID prefix.
 
 mod container;
 
@@ -9,33 +9,33 @@ pub use container::{Named, container, is_services_name, named};
 
 use crate::store::{Network, Node, Service, Stack, Store, Task};
 
-/// Nothing, or too much, goes by that name.
+/// Error returned when a name matches no object or several objects.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LookupError {
-    /// Nothing does.
+    /// No object matches.
     #[error("no such {kind}: {name}")]
     Missing {
-        /// "service", "stack", "node" or "task".
+        /// The object type, such as "service", "stack", "node" or "task".
         kind: &'static str,
-        /// As typed.
+        /// The requested name.
         name: String,
     },
-    /// Several ids begin so.
-    #[error("{name} is the beginning of {count} {kind} ids; give more of it")]
+    /// The ID prefix matches several objects.
+    #[error("ambiguous ID prefix {name}: it matches {count} {kind} IDs; use a longer prefix")]
     Ambiguous {
-        /// "service", "network", "node" or "task".
+        /// The object type: "service", "network", "node" or "task".
         kind: &'static str,
-        /// As typed.
+        /// The requested prefix.
         name: String,
-        /// How many.
+        /// Number of matches.
         count: usize,
     },
-    /// Several containers are called so.
-    #[error("{name} is the name of several containers: {}; say which", candidates.join(", "))]
+    /// The name matches several containers.
+    #[error("{name} matches several containers: {}; specify one of them", candidates.join(", "))]
     Several {
-        /// As typed.
+        /// The requested name.
         name: String,
-        /// Names that only one has.
+        /// Unambiguous names of the matching containers.
         candidates: Vec<String>,
     },
 }
@@ -56,10 +56,11 @@ fn one<T>(
     }
 }
 
-/// A service by full name or id.
+/// Finds a service by full name, ID or unique ID prefix.
 ///
 /// # Errors
-/// None or several go by that name.
+///
+/// Returns an error unless exactly one service matches.
 pub fn service<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Service>, LookupError> {
     let by_id = name.parse().ok().and_then(|id| store.service(id));
     match by_id.or_else(|| store.service_by_name(name)) {
@@ -68,19 +69,22 @@ pub fn service<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Service>, Loo
     }
 }
 
-/// A stack by its name alone: nobody is shown its id, whose beginning may be what another stack is to be called.
+/// Finds a stack by name. IDs are not accepted: users never see them, and a prefix could match the
+/// intended name of another stack.
 ///
 /// # Errors
-/// None has that name.
+///
+/// Returns an error if no stack has that name.
 pub fn stack<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Stack>, LookupError> {
     let missing = || LookupError::Missing { kind: "stack", name: name.to_owned() };
     store.stack_by_name(name).ok_or_else(missing)
 }
 
-/// A network by full name or id.
+/// Finds a network by full name, ID or unique ID prefix.
 ///
 /// # Errors
-/// None or several go by that name.
+///
+/// Returns an error unless exactly one network matches.
 pub fn network<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Network>, LookupError> {
     let by_id = name.parse().ok().and_then(|id| store.network(id));
     match by_id.or_else(|| store.network_by_name(name)) {
@@ -89,10 +93,11 @@ pub fn network<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Network>, Loo
     }
 }
 
-/// A node by name or id.
+/// Finds a node by name, ID or unique ID prefix.
 ///
 /// # Errors
-/// None or several go by that name.
+///
+/// Returns an error unless exactly one node matches.
 pub fn node<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Node>, LookupError> {
     let by_id = name.parse().ok().and_then(|id| store.node(id));
     match by_id.or_else(|| store.node_by_name(name)) {
@@ -101,10 +106,12 @@ pub fn node<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Node>, LookupErr
     }
 }
 
-/// A task by id, or by `SERVICE.SLOT`, which means the newest in that slot.
+/// Finds a task by ID, unique ID prefix or `SERVICE.SLOT`, which selects the newest task in the
+/// slot.
 ///
 /// # Errors
-/// None or several go by that name.
+///
+/// Returns an error unless exactly one task matches.
 pub fn task<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Task>, LookupError> {
     let in_slot = name.rsplit_once('.').and_then(|(service, slot)| {
         let service = store.service_by_name(service)?;
@@ -128,7 +135,7 @@ mod tests {
     use crate::testing::{self, Cluster};
 
     #[test]
-    fn a_stack_goes_by_its_name_alone() {
+    fn stack_is_found_only_by_name() {
         let mut cluster = Cluster::default();
         cluster.put(testing::stack(1, "a"));
         let found = |name: &str| stack(&cluster.store, name).map(|stack| stack.spec.name.clone());
@@ -141,11 +148,11 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_id_goes_before_a_name_and_that_before_the_beginning_of_an_id() {
+    fn prefers_full_id_then_name_then_id_prefix() {
         let mut cluster = Cluster::default();
         let id = |number| ServiceId::from_bits(number).to_string();
         cluster.put(testing::service(1, "web", 1));
-        // Called like the beginning of all these ids, and like the whole of one.
+        // One service is named like the common ID prefix, and one like another service's full ID.
         cluster.put(testing::service(2, &id(1)[..2], 1));
         cluster.put(testing::service(3, &id(1), 1));
         let found = |name: &str| service(&cluster.store, name).map(|service| service.id.bits());

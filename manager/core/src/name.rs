@@ -1,8 +1,9 @@
-//! Names of stacks, services, networks, secrets and configs: as Docker's.
+//! Validates names of stacks, services, networks, secrets and configs by Docker's rules.
 
-/// What a name is, for people.
+/// Description of valid names for error messages.
 pub(crate) const NAME_RULE: &str =
-    "a name has up to 128 letters, digits, '_', '.' and '-', a letter or digit first";
+    "invalid name: expected up to 128 letters, digits, '_', '.' and '-', starting with a letter \
+     or digit";
 
 pub(crate) fn is_name(name: &str) -> bool {
     let inner = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');

@@ -1,4 +1,4 @@
-//! What operators do to nodes: one atomic change each, checked first.
+//! Operator actions on nodes. Each is validated and then committed as one atomic change.
 
 mod status;
 
@@ -16,43 +16,43 @@ use crate::store::{Changes, Node, Object, Store, Task};
 
 pub use status::{Arrival, arrived, lost, note, revived, unsteady_until, with_inventory};
 
-/// Why a node can't be changed so.
+/// Error returned when a node cannot be updated or removed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NodeError {
-    /// It still works for the cluster.
+    /// The node is not down.
     #[error(
-        "node {name} is not down; stop its agent, or remove it with --force: its containers are \
-         made anew elsewhere"
+        "node {name} is not down; stop its agent, or remove it with --force to reschedule its \
+         tasks on other nodes"
     )]
     InUse {
         /// The node.
         name: String,
     },
-    /// A manager is not taken out as one.
+    /// A manager must be demoted before it is removed.
     #[error(
-        "node {name} is a manager; make it a worker first with \"ctl node demote {name}\", or when \
-         it is gone for good, remove it with --force"
+        "node {name} is a manager; demote it first with \"ctl node demote {name}\", or use \
+         --force if it is permanently lost"
     )]
     Manager {
         /// The node.
         name: String,
     },
-    /// A manager that is there.
+    /// A running manager cannot be removed, even by force.
     #[error(
-        "node {name} is a manager that runs; make it a worker first with \"ctl node demote {name}\", \
-         or stop its agent"
+        "node {name} is a running manager; demote it first with \"ctl node demote {name}\", or \
+         stop its agent"
     )]
     LiveManager {
         /// The node.
         name: String,
     },
-    /// The only manager.
+    /// The node is the only manager.
     #[error("node {name} is the only manager; promote another first")]
     LastManager {
         /// The node.
         name: String,
     },
-    /// Too few managers would be left that can be reached.
+    /// The remaining managers would not have a quorum.
     #[error(
         "without node {name} the managers would lose their quorum: of the {left} left, {reachable} \
          can be reached and {needed} are needed; bring back or promote others first"
@@ -60,47 +60,49 @@ pub enum NodeError {
     Quorum {
         /// The node.
         name: String,
-        /// Managers without it.
+        /// Number of remaining managers.
         left: usize,
-        /// Those of them that can be reached.
+        /// Number of remaining managers that are reachable.
         reachable: usize,
-        /// How many must be.
+        /// Number of managers required for a quorum.
         needed: usize,
     },
-    /// More than raft does well with.
-    #[error("there are {} managers already, as many as there may be", raft_membership::MOST)]
+    /// The cluster already has the maximum number of managers.
+    #[error("the cluster already has the maximum of {} managers", raft_membership::MOST)]
     TooMany,
-    /// It can't take the part.
+    /// A node that is down cannot be promoted.
     #[error("node {name} is down: start its agent before it is promoted")]
     Down {
         /// The node.
         name: String,
     },
-    /// A label of another form.
-    #[error("{label:?} is not a label; write it as name=value, with a name that is not empty")]
+    /// A label is malformed.
+    #[error("invalid label {label:?}: expected name=value with a non-empty name")]
     Label {
-        /// As given.
+        /// The invalid label.
         label: String,
     },
 }
 
-/// What an operator wants different of a node; what is not given stays.
+/// Requested changes to a node. Unset fields are left unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeUpdate {
-    /// Whether it takes tasks.
+    /// The new availability.
     pub availability: Option<NodeAvailability>,
-    /// Whether it is a manager.
+    /// The new role.
     pub role: Option<NodeRole>,
     /// Labels to set.
     pub add_labels: BTreeMap<String, String>,
-    /// Labels to take away; fine when they are not there.
+    /// Labels to remove. Missing labels are ignored.
     pub remove_labels: Vec<String>,
 }
 
-/// States the changes of an update.
+/// Records the changes for a node update.
 ///
 /// # Errors
-/// A label without a name; a role that would leave too few managers or too many.
+///
+/// Returns an error if a label has no name, a down node is promoted, or a role change would leave
+/// too few or too many managers.
 pub fn update(
     store: &Store,
     node: &Node,
@@ -118,7 +120,7 @@ pub fn update(
             check_room(store)?;
             meet(store, context, changes);
             new.spec.set_role(NodeRole::Manager);
-            // One that was to be a worker, and is a manager still, stays what it is.
+            // A node whose demotion has not completed keeps its Raft ID.
             new.raft_id = node.raft_id.or_else(|| Some(raft_id(context.bits())));
         }
         Some(NodeRole::Worker) => {
@@ -145,11 +147,13 @@ pub fn update(
     Ok(())
 }
 
-/// States the changes that take a node out of the cluster. What it ran counts as ended; an agent
-/// that comes back is refused.
+/// Records the removal of a node. Its tasks are treated as terminated, and its agent can no longer
+/// connect.
 ///
 /// # Errors
-/// It is a manager or not down, and `force` is not given; or too few managers would be left.
+///
+/// Returns an error if the node is a running manager or quorum would be lost. Without `force`, also
+/// fails if it is a manager or is not down.
 pub fn remove(
     store: &Store,
     node: &Node,
@@ -164,7 +168,7 @@ pub fn remove(
             return Err(NodeError::Manager { name });
         }
     }
-    // The others may need its word to let it go.
+    // The other managers may need its vote to commit its removal.
     if node.raft_id.is_some() && node.status.state() == NodeState::Ready {
         return Err(NodeError::LiveManager { name });
     }
@@ -172,7 +176,7 @@ pub fn remove(
         return Err(NodeError::InUse { name });
     }
     for task in store.node_tasks(node.id) {
-        // What has ended there has: only its policy has another do it again.
+        // Keep finished tasks, so that the restart policy decides whether they run again.
         let has_ended = matches!(task.state(), TaskState::Complete | TaskState::Failed);
         match has_ended && task.desired < TaskState::Shutdown {
             true => changes.update(context, Task { node: None, spent: true, ..(**task).clone() }),
@@ -187,22 +191,23 @@ pub fn remove(
     Ok(())
 }
 
-/// Of two who change at the same time who manages, only one does: the other decides anew, and sees how many are left,
-/// or how many there are.
+/// Touches the cluster object to serialize manager membership changes. Concurrent changes then
+/// conflict, and the loser revalidates against the new manager count.
 pub fn meet(store: &Store, context: &Context<'_>, changes: &mut Changes) {
     if let Some(cluster) = store.cluster() {
         changes.update(context, (**cluster).clone());
     }
 }
 
-/// A number for a new manager, of random bits: none has it or ever had it.
+/// Derives a unique Raft ID for a new manager from random bits.
 #[must_use]
 pub fn raft_id(bits: u128) -> NonZeroU64 {
-    // 1 is the number of a group's first.
+    // ID 1 is reserved for the cluster's first manager.
     NonZeroU64::MIN.saturating_add((bits as u64 & (u64::MAX >> 1)).max(1))
 }
 
-/// How long a certificate that a node has now may be good for: it may be of before `--cert-expiry` was shortened.
+/// Returns the longest validity that an existing node certificate may have, including certificates
+/// issued before `--cert-expiry` was reduced.
 #[must_use]
 pub fn longest_validity(store: &Store) -> Duration {
     let former = store.cluster().and_then(|cluster| cluster.state.former_validity);
@@ -212,8 +217,8 @@ pub fn longest_validity(store: &Store) -> Duration {
         .max(Settings::of(store).certificate_validity)
 }
 
-/// Its certificate may be good for a while yet: nobody is to accept it. Two removals at the same time
-/// meet here, so that one sees what the other has left.
+/// Revokes the node's certificate until it expires. Writing the cluster object also serializes
+/// concurrent removals.
 fn note_removed(store: &Store, node: &Node, context: &Context<'_>, changes: &mut Changes) {
     let Some(cluster) = store.cluster() else { return };
     let mut new = (**cluster).clone();
@@ -227,7 +232,7 @@ fn note_removed(store: &Store, node: &Node, context: &Context<'_>, changes: &mut
     changes.update(context, new);
 }
 
-/// States the changes that make workers of those that the others have let go.
+/// Completes demotions by clearing the Raft ID of workers that are no longer in `members`.
 pub fn let_go(
     store: &Store,
     members: &BTreeSet<u64>,
@@ -243,16 +248,17 @@ pub fn let_go(
     }
 }
 
-/// Whether there may be one manager more.
+/// Checks that another manager can be added.
 ///
 /// # Errors
-/// There are as many as there may be.
+///
+/// Returns an error if the cluster already has the maximum number of managers.
 pub fn check_room(store: &Store) -> Result<(), NodeError> {
     let managers = store.nodes().filter(|node| node.spec.role() == NodeRole::Manager);
     if managers.count() < raft_membership::MOST { Ok(()) } else { Err(NodeError::TooMany) }
 }
 
-/// Whether most of the managers that are left without one can be reached.
+/// Checks that a majority of the managers other than `node` is reachable.
 fn check_without(store: &Store, node: &Node) -> Result<(), NodeError> {
     let name = node.spec.name.clone();
     let others = store.nodes().filter(|other| other.id != node.id);

@@ -1,8 +1,8 @@
-//! Makes each service's tasks what its spec says: creates them, replaces those that ended or are
-//! out of date, takes away those that are too many, and forgets old ones.
+//! Reconciles each service's tasks with its spec: creates missing tasks, replaces terminated or
+//! outdated tasks, removes surplus tasks and prunes task history.
 //!
-//! Each loop looks at one service and states the changes. All that it goes by is in the store, but for how long
-//! something has been so, which the leader remembers ([`Memory`]).
+//! Each loop examines one service and records changes. All inputs come from the store, except for
+//! elapsed times, which the leader tracks in [`Memory`].
 
 mod cron;
 mod dependency;
@@ -38,8 +38,8 @@ use crate::context::Context;
 use crate::store::{Change, Changes, Object, Service, ServiceMode, Store, Task};
 use fencing::Lost;
 
-/// Brings one service nearer to its spec. Returns when it must be looked at again even if nothing
-/// changes until then.
+/// Runs one reconciliation step for a service. Returns when to reconcile it again if no event
+/// arrives first.
 pub fn reconcile_service(
     store: &Store,
     service: &Service,
@@ -56,7 +56,7 @@ pub fn reconcile_service(
     }
 }
 
-/// How many tasks a service has, and should have.
+/// Returns the running, desired and completed task counts of a service.
 #[must_use]
 pub fn counts(store: &Store, service: &Service) -> ServiceCounts {
     if service.is_job() {
@@ -86,16 +86,16 @@ pub fn counts(store: &Store, service: &Service) -> ServiceCounts {
             ServiceMode::Replicated(replicas) => replicas,
             _ => global::count(store, service),
         };
-        // Nothing is to run where all is done.
+        // Completed slots are not expected to run.
         counts.completed = done(store, service).min(wanted);
         counts.desired = wanted - counts.completed;
     }
     counts
 }
 
-/// Slots of a service that has no end of its own whose work is done all the same.
+/// Counts the slots of a non-job service whose task has completed and will not be restarted.
 fn done(store: &Store, service: &Service) -> u64 {
-    // A node may have done it that is to do nothing by now.
+    // For global services, ignore completions on nodes that are no longer eligible.
     let eligible = service.is_global().then(|| global::Eligible::of(store, service));
     let counts = |task: &Task| {
         let Some(eligible) = &eligible else { return true };
@@ -111,8 +111,8 @@ fn done(store: &Store, service: &Service) -> u64 {
     done.count() as u64
 }
 
-/// Whether all of a service's tasks are of the newest spec and on their way to running or there, so
-/// that one that gets further is no news.
+/// Returns whether all tasks are up to date and starting or running, so that normal task progress
+/// needs no reconciliation.
 pub(crate) fn is_settled(store: &Store, service: &Service) -> bool {
     if service.removing {
         return false;
@@ -123,7 +123,8 @@ pub(crate) fn is_settled(store: &Store, service: &Service) -> bool {
     let mut live = 0;
     for task in store.service_tasks(service.id) {
         if task.state().is_terminal() {
-            // What it has left is to go when another of its slot runs with other files.
+            // This task's storage must be released once another task in its slot runs with
+            // different storage.
             if slot_storage::keeps_files(task)
                 && store.service_tasks(service.id).any(|one| has_other_files(task, one))
             {
@@ -143,8 +144,8 @@ pub(crate) fn is_settled(store: &Store, service: &Service) -> bool {
     service.is_updated() && live + done(store, service) == wanted
 }
 
-/// Takes a task away that nobody wants any more. One whose node can't be told of it is forgotten as soon as
-/// it may be replaced; returns when that is, if it is later.
+/// Removes an unwanted task. A task on a down node is deleted once fencing allows; until then,
+/// returns the time at which its lease expires.
 fn take_away(
     store: &Store,
     task: &Arc<Task>,
@@ -165,8 +166,8 @@ fn take_away(
     }
 }
 
-/// Gives up what is out of reach and has a successor with a place now, in the same commit: a node that comes
-/// back any later is told so. `placed` is what the scheduler has decided.
+/// Shuts down lost tasks whose replacements were just scheduled in `placed`. Doing so in the same
+/// commit ensures that a returning node stops them.
 pub(crate) fn give_up_replaced(
     store: &Store,
     placed: &[Change],
@@ -193,17 +194,18 @@ pub(crate) fn give_up_replaced(
 }
 
 fn out_of_reach() -> String {
-    "its node is out of reach".to_owned()
+    "node is unreachable".to_owned()
 }
 
-/// Whether the slot of one that has ended may go on without its files.
+/// Returns whether `other` is an active task in the same slot as `ended` that uses different
+/// storage.
 fn has_other_files(ended: &Task, other: &Task) -> bool {
     other.slot == ended.slot
         && other.status.lineage != ended.status.lineage
         && !other.state().is_terminal()
 }
 
-/// Has the nodes let go of what these have left.
+/// Marks the storage of `tasks` as superseded, so that their nodes delete it.
 fn spend(tasks: &[&Arc<Task>], context: &Context<'_>, changes: &mut Changes) {
     for task in tasks {
         let desired = task.desired.max(TaskState::Shutdown);
@@ -211,8 +213,8 @@ fn spend(tasks: &[&Arc<Task>], context: &Context<'_>, changes: &mut Changes) {
     }
 }
 
-/// States that a task is to stop, and why. One that never got a node has no agent that would report
-/// its end, so it ends here.
+/// Records that a task must stop, with a reason. An unscheduled task has no agent to report its
+/// shutdown, so it is terminated here.
 fn stop(
     task: &Task,
     desired: TaskState,
@@ -238,14 +240,14 @@ fn stopped(
 ) -> Task {
     let mut task = task.clone();
     task.desired = desired;
-    // The first reason is the one that holds.
+    // Keep the first stop reason.
     if task.stop_reason.is_empty() && !task.state().is_terminal() {
         task.stop_reason = reason();
     }
     if task.node.is_none() && !task.state().is_terminal() {
         task.status.set_state(TaskState::Shutdown);
         task.status.since = Some(context.stamp());
-        task.status.message = "stopped before it had a node".to_owned();
+        task.status.message = "stopped before it was scheduled".to_owned();
     }
     task
 }

@@ -1,9 +1,9 @@
-//! Secrets and configs: named data that tasks are given. A version's data never change; new data are
-//! a new version, which the services that use the name are updated to. A version that nothing refers to
-//! any more goes.
+//! Secrets and configs: named, versioned data for tasks. Versions are immutable. New data creates a
+//! new version, and services that use the name are updated to it. Unreferenced old versions are
+//! deleted.
 //!
-//! Files that were beside a compose file are kept in the same way, but for their names: those tell what is in
-//! them, so that they have one version, which goes with its last user.
+//! Compose project files are stored the same way but named by content, so they have a single
+//! version that is deleted with its last user.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,101 +18,103 @@ use crate::name::{NAME_RULE, is_name};
 use crate::revision;
 use crate::store::{Changes, Key, Meta, Object, Payload, Store};
 
-/// Bytes of a secret at the most: 500 KiB, as in Swarm.
+/// Maximum size of a secret in bytes: 500 KiB, as in Swarm.
 pub const SECRET_MOST: usize = 500 * 1024;
-/// Bytes of a config at the most: 1,000 KiB, as in Swarm.
+/// Maximum size of a config in bytes: 1,000 KiB, as in Swarm.
 pub const CONFIG_MOST: usize = 1000 * 1024;
-/// The same of files that are carried along, with what is told of each file.
+/// Maximum size of a project file tree in bytes, including file metadata.
 pub const FILES_MOST: usize = 1000 * 1024;
 
-/// Why a secret or config can't be made so.
+/// Error returned by operations on secrets, configs and other payloads.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PayloadError {
-    /// Not a name.
+    /// The name is invalid.
     #[error("{kind} {name:?}: {}", NAME_RULE)]
     Name {
-        /// Secret or config.
+        /// The payload kind.
         kind: PayloadKind,
-        /// As given.
+        /// The invalid name.
         name: String,
     },
-    /// Nothing in it.
-    #[error("{kind} {name} is empty; it has 1 byte at the least")]
+    /// The data is empty.
+    #[error("{kind} {name} is empty; it must contain at least 1 byte")]
     Empty {
-        /// Secret or config.
+        /// The payload kind.
         kind: PayloadKind,
-        /// Its name.
+        /// The payload name.
         name: String,
     },
-    /// Too much in it.
-    #[error("{kind} {name} has {size} bytes; a {kind} has {most} bytes at the most")]
+    /// The data exceeds the size limit.
+    #[error("{kind} {name} is too large ({size} bytes); a {kind} is limited to {most} bytes")]
     TooLarge {
-        /// Secret or config.
+        /// The payload kind.
         kind: PayloadKind,
-        /// Its name.
+        /// The payload name.
         name: String,
-        /// Its size.
+        /// The actual size in bytes.
         size: usize,
-        /// The bound.
+        /// The maximum size in bytes.
         most: usize,
     },
-    /// Placeholders that mean nothing.
+    /// The data is not a valid template.
     #[error("{kind} {name}: {reason}")]
     Template {
-        /// Secret or config.
+        /// The payload kind.
         kind: PayloadKind,
-        /// Its name.
+        /// The payload name.
         name: String,
-        /// The placeholder, and which there are.
+        /// Description of the template error.
         reason: String,
     },
-    /// There is one of that name.
+    /// A payload with this name already exists.
     #[error(
-        "the {kind} {name} exists; give it new data with \"ctl {kind} update {name} FILE\", which \
-         updates the services that use it"
+        "{kind} {name} already exists; to change its data and update the services that use it, \
+         run \"ctl {kind} update {name} FILE\""
     )]
     Taken {
-        /// Secret or config.
+        /// The payload kind.
         kind: PayloadKind,
-        /// Its name.
+        /// The payload name.
         name: String,
     },
-    /// There is none of that name.
+    /// No payload has this name or ID.
     #[error("no such {kind}: {name}")]
     Missing {
-        /// Secret or config.
+        /// The payload kind.
         kind: PayloadKind,
-        /// As typed.
+        /// The requested name or ID.
         name: String,
     },
-    /// Services use it.
+    /// The payload is in use by services.
     #[error("the {kind} {name} is used by {}; remove it from them first", services.join(", "))]
     InUse {
-        /// Secret or config.
+        /// The payload kind.
         kind: PayloadKind,
-        /// Its name.
+        /// The payload name.
         name: String,
         /// Full names of the services.
         services: Vec<String>,
     },
-    /// Nobody can be at a registry by that.
-    #[error("login {name:?}: want a registry's name, such as registry.lan:5000, and a login at it")]
+    /// The registry name or its credentials are invalid.
+    #[error("invalid login {name:?}: expected a registry name, such as registry.lan:5000, and \
+         credentials for that registry")]
     Login {
-        /// As given.
+        /// The requested registry name.
         name: String,
     },
-    /// A label without a name.
-    #[error("{label:?} is not a label; write it as name=value, with a name that is not empty")]
+    /// A label has an empty name.
+    #[error("invalid label {label:?}: expected name=value with a non-empty name")]
     Label {
-        /// As given.
+        /// The invalid label.
         label: String,
     },
 }
 
-/// Whether there may be such a secret or config.
+/// Validates a payload's name and data.
 ///
 /// # Errors
-/// Its name or size breaks a rule, or a placeholder in it means nothing.
+///
+/// Returns an error if the name is invalid, or the data is empty, too large or an invalid template.
 pub fn check(spec: &PayloadSpec, data: &[u8]) -> Result<(), PayloadError> {
     let (kind, name) = (spec.kind(), spec.name.clone());
     let most = match kind {
@@ -137,7 +139,7 @@ pub fn check(spec: &PayloadSpec, data: &[u8]) -> Result<(), PayloadError> {
         0 => Err(PayloadError::Empty { kind, name }),
         size if size > most => Err(PayloadError::TooLarge { kind, name, size, most }),
         _ if spec.is_template => {
-            let text = std::str::from_utf8(data).map_err(|_| "a template is text".to_owned());
+            let text = std::str::from_utf8(data).map_err(|_| "a template must be valid UTF-8".to_owned());
             let checked =
                 text.and_then(|text| template::check(text).map_err(|error| error.to_string()));
             checked.map_err(|reason| PayloadError::Template { kind, name, reason })
@@ -146,10 +148,11 @@ pub fn check(spec: &PayloadSpec, data: &[u8]) -> Result<(), PayloadError> {
     }
 }
 
-/// States the change that makes a new secret or config.
+/// Records the creation of a payload.
 ///
 /// # Errors
-/// As for [`check`], or the name is taken.
+///
+/// Returns an error if [`check`] fails, the name is in use or a label has no name.
 pub fn create(
     store: &Store,
     spec: PayloadSpec,
@@ -167,7 +170,7 @@ pub fn create(
     Ok(add_version(store, spec, data, None, context, changes))
 }
 
-/// States the change that makes the next version under the name.
+/// Records the creation of the next version of the named payload.
 pub(crate) fn add_version(
     store: &Store,
     spec: PayloadSpec,
@@ -190,10 +193,11 @@ pub(crate) fn add_version(
     id
 }
 
-/// The newest version of what goes by a name or an id.
+/// Finds the latest version of a payload by name or by the ID of any version.
 ///
 /// # Errors
-/// Nothing does.
+///
+/// Returns an error if no payload of that kind matches.
 pub fn find<'a>(
     store: &'a Store,
     kind: PayloadKind,
@@ -207,22 +211,23 @@ pub fn find<'a>(
     store.newest_payload(kind, name).or_else(by_id).ok_or_else(missing)
 }
 
-/// What an operator wants different.
+/// Requested changes to a payload.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PayloadUpdate {
     /// New data.
     pub data: Option<Vec<u8>>,
     /// Labels to set.
     pub add_labels: BTreeMap<String, String>,
-    /// Labels to take away; fine when they are not there.
+    /// Labels to remove. Missing labels are ignored.
     pub remove_labels: Vec<String>,
 }
 
-/// States the changes of an update. Returns its newest version and the full names of the services
-/// that are updated to it.
+/// Records a payload update. Returns the ID of the latest version and the full names of the
+/// services that are updated to it.
 ///
 /// # Errors
-/// There is none of that name, or what is wanted breaks a rule.
+///
+/// Returns an error if the payload does not exist or the update is invalid.
 pub fn update(
     store: &Store,
     kind: PayloadKind,
@@ -270,11 +275,12 @@ pub fn update(
     Ok((id, updated))
 }
 
-/// States the changes that take a secret or config away, and the revisions that had it. Returns its full
-/// name.
+/// Records the removal of all versions of a payload and of the old service revisions that reference
+/// them. Returns the payload's full name.
 ///
 /// # Errors
-/// There is none of that name, or a service uses it.
+///
+/// Returns an error if the payload does not exist or a service uses it.
 pub fn remove(
     store: &Store,
     kind: PayloadKind,
@@ -294,7 +300,7 @@ pub fn remove(
     Ok(name)
 }
 
-/// Full names of the services that need any version of a name.
+/// Returns the full names of the services that need any version of the payload.
 #[must_use]
 pub fn users(store: &Store, kind: PayloadKind, name: &str) -> Vec<String> {
     let versions = store.payload_versions(kind, name);
@@ -302,10 +308,11 @@ pub fn users(store: &Store, kind: PayloadKind, name: &str) -> Vec<String> {
     users.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// Puts the newest versions where a spec gives names alone.
+/// Resolves the payload references that have no ID to the latest versions.
 ///
 /// # Errors
-/// There is none of a name.
+///
+/// Returns an error if a referenced payload does not exist.
 pub fn resolve(store: &Store, spec: &mut ServiceSpec) -> Result<(), PayloadError> {
     for used in references_mut(spec) {
         if used.payload_id.is_empty() {
@@ -324,17 +331,18 @@ pub(crate) fn references_mut(
     container.into_iter().flat_map(|container| &mut container.payloads)
 }
 
-/// Whether nobody has made it for itself: it comes with what uses it, and goes with the last that does.
+/// Returns whether payloads of this kind are created implicitly and deleted with their last user.
 pub(crate) fn goes_with_its_users(kind: PayloadKind) -> bool {
     matches!(kind, PayloadKind::Files | PayloadKind::ServiceLogin)
 }
 
-/// Whether people hear of its changes. Of a manifest its tag tells.
+/// Returns whether changes to this kind are recorded as events. Manifests are covered by the events
+/// of their tags.
 pub(crate) fn is_told(kind: PayloadKind) -> bool {
     !goes_with_its_users(kind) && kind != PayloadKind::Manifest
 }
 
-/// States the removal of older versions that nothing refers to.
+/// Records the removal of unreferenced old versions.
 pub fn collect(store: &Store, changes: &mut Changes) {
     for payload in store.older_payloads(goes_with_its_users) {
         if store.users(Key::Payload(payload.id)).next().is_none() {

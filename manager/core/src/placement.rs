@@ -1,5 +1,5 @@
-//! Which nodes a service's tasks may be on, as far as nothing but the node itself decides it: its
-//! constraints and its platforms. Orchestrators and the scheduler read it alike.
+//! Placement rules that depend only on the node: constraints and platforms. Shared by the
+//! orchestrators and the scheduler.
 
 mod constraint;
 
@@ -9,24 +9,24 @@ pub use constraint::{Constraint, ConstraintError, Subject, SubjectError, contrad
 
 use crate::store::Node;
 
-/// A task's rules, parsed once.
+/// A task's parsed placement rules.
 #[derive(Debug, Clone, Default)]
 pub struct Rules {
     constraints: Vec<(Constraint, String)>,
     platforms: Vec<Platform>,
 }
 
-/// The rule that a node breaks.
+/// A placement rule that a node violates.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Broken {
-    /// The constraint's text.
+    /// The node fails the given constraint.
     Constraint(String),
-    /// Its platform is none that the image runs on.
+    /// The image does not support the node's platform.
     Platform,
 }
 
 impl Rules {
-    /// Those of a spec. One that can't be read is met by no node.
+    /// Parses the placement rules of a task spec. An invalid constraint matches no node.
     #[must_use]
     pub fn of(spec: &TaskSpec) -> Self {
         let Some(placement) = &spec.placement else { return Self::default() };
@@ -36,7 +36,7 @@ impl Rules {
         }
     }
 
-    /// The same of constraints alone.
+    /// Parses a list of constraints. An invalid constraint matches no node.
     #[must_use]
     pub fn of_constraints(texts: &[String]) -> Self {
         let nothing = "node.id==nothing".parse::<Constraint>();
@@ -47,13 +47,13 @@ impl Rules {
         Self { constraints: constraints.collect(), platforms: Vec::new() }
     }
 
-    /// Every node meets them.
+    /// Returns whether there are no rules, so that every node matches.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.constraints.is_empty() && self.platforms.is_empty()
     }
 
-    /// The first rule that the node breaks.
+    /// Returns the first rule that `node` violates.
     #[must_use]
     pub fn broken(&self, node: &Node) -> Option<Broken> {
         let mut constraints = self.constraints.iter();

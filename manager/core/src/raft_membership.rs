@@ -1,4 +1,4 @@
-//! Who is in the raft group: what operators want of the nodes, brought about one step at a time.
+//! Reconciles Raft membership with the nodes' desired roles, one configuration change at a time.
 
 use std::collections::BTreeSet;
 
@@ -6,45 +6,45 @@ use shoal_proto::v1::NodeRole;
 
 use crate::store::Store;
 
-/// More would make each commit slower and none safer.
+/// Maximum number of managers. More would slow down commits with no practical gain in safety.
 pub const MOST: usize = 7;
 
-/// The group as its leader sees it.
+/// The Raft group as seen by its leader.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Group {
-    /// Those with a say.
+    /// Voting members.
     pub voters: BTreeSet<u64>,
-    /// Those without.
+    /// Non-voting members.
     pub learners: BTreeSet<u64>,
-    /// Those that have been heard of lately and have nearly all of the log.
+    /// Members that were recently active and have nearly all of the log.
     pub caught_up: BTreeSet<u64>,
-    /// The leader.
+    /// Raft ID of the leader.
     pub leader: u64,
 }
 
-/// The next thing to do.
+/// A single Raft membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// Take in a manager that is told everything and has no say.
+    /// Add a manager as a non-voting learner.
     Learner(u64),
-    /// Give a manager a say.
+    /// Promote a learner to voter.
     Voter(u64),
-    /// Let one go.
+    /// Remove a member.
     Remove(u64),
-    /// The leader is to go: another leads first.
+    /// Transfer leadership to this member, so that the current leader can be removed.
     HandOver(u64),
 }
 
-/// The numbers of the nodes that are to be managers.
+/// Returns the Raft IDs of the nodes whose desired role is manager.
 #[must_use]
 pub fn wanted(store: &Store) -> BTreeSet<u64> {
     let managers = store.nodes().filter(|node| node.spec.role() == NodeRole::Manager);
     managers.filter_map(|node| node.raft_id.map(|id| id.get())).collect()
 }
 
-/// What to do next; none when the group is as it should be, or waits for a learner to catch up.
-/// A newcomer gets its say before another one goes, so that a manager can be replaced without a
-/// time in which fewer may fail.
+/// Returns the next membership change, or `None` if the group has converged or is waiting for a
+/// learner to catch up. Promotions take priority over removals, so that replacing a manager
+/// preserves fault tolerance.
 #[must_use]
 pub fn next_step(group: &Group, wanted: &BTreeSet<u64>) -> Option<Step> {
     let is_in = |id: &u64| group.voters.contains(id) || group.learners.contains(id);
@@ -52,7 +52,8 @@ pub fn next_step(group: &Group, wanted: &BTreeSet<u64>) -> Option<Step> {
         group.learners.iter().find(|id| wanted.contains(id) && group.caught_up.contains(id));
     let stranger = wanted.iter().find(|id| !is_in(id));
     let is_leaving = |id: &&u64| !wanted.contains(id) && **id != group.leader;
-    // Most of those that are left must be there: they commit whatever comes next, a newcomer's say too.
+    // A majority of the remaining voters must be reachable to commit further changes, including
+    // promotions.
     let can_go = |id: &&u64| {
         let left = || group.voters.iter().filter(|other| other != id);
         let is_there = |other: &&u64| **other == group.leader || group.caught_up.contains(other);
@@ -64,7 +65,7 @@ pub fn next_step(group: &Group, wanted: &BTreeSet<u64>) -> Option<Step> {
     if let Some(id) = stranger {
         return Some(Step::Learner(*id));
     }
-    // Nobody is let go while none would be left.
+    // Remove no member until at least one desired manager is a voter.
     if !group.voters.iter().any(|id| wanted.contains(id)) {
         return None;
     }
@@ -73,7 +74,7 @@ pub fn next_step(group: &Group, wanted: &BTreeSet<u64>) -> Option<Step> {
         return Some(Step::Remove(*id));
     }
     let leader_goes = !wanted.contains(&group.leader) && group.voters.contains(&group.leader);
-    // One that is not there can't lead, and would hold all writes up.
+    // Transferring leadership to an unreachable member would block all writes.
     let fit = |id: &&u64| wanted.contains(id) && group.caught_up.contains(id);
     let heir = group.voters.iter().find(fit);
     heir.filter(|_| leader_goes).map(|id| Step::HandOver(*id))
@@ -97,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manager_learns_before_it_has_a_say() {
+    fn manager_joins_as_learner_before_voting() {
         let wanted = set(&[1, 2]);
         assert_eq!(next_step(&group(&[1], &[], &[]), &wanted), Some(Step::Learner(2)));
         assert_eq!(next_step(&group(&[1], &[2], &[]), &wanted), None, "it has not caught up");
@@ -106,19 +107,19 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_wanted_goes_and_the_leader_hands_over_first() {
+    fn removes_unwanted_members_and_transfers_leadership_first() {
         assert_eq!(next_step(&group(&[1, 2, 3], &[], &[2]), &set(&[1, 2])), Some(Step::Remove(3)));
         assert_eq!(next_step(&group(&[1, 2], &[4], &[]), &set(&[1, 2])), Some(Step::Remove(4)));
         let leaving =
             |caught_up: &[u64]| next_step(&group(&[1, 2, 3], &[], caught_up), &set(&[2, 3]));
         assert_eq!(leaving(&[1, 2, 3]), Some(Step::HandOver(2)));
-        assert_eq!(leaving(&[1, 3]), Some(Step::HandOver(3)), "2 is not there");
+        assert_eq!(leaving(&[1, 3]), Some(Step::HandOver(3)), "member 2 is unreachable");
         assert_eq!(leaving(&[1]), None);
-        assert_eq!(next_step(&group(&[1], &[], &[]), &set(&[])), None, "the last one stays");
+        assert_eq!(next_step(&group(&[1], &[], &[]), &set(&[])), None, "the last manager is never removed");
     }
 
     #[test]
-    fn one_is_replaced_by_another_that_has_its_say_first() {
+    fn promotes_replacement_before_removal() {
         let wanted = set(&[1, 2, 4]);
         let before = group(&[1, 2, 3], &[], &[]);
         assert_eq!(next_step(&before, &wanted), Some(Step::Learner(4)));
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_the_quorum_needs_stays_until_its_successor_has_a_say() {
+    fn member_needed_for_quorum_stays_until_replacement_votes() {
         // 3 is down.
         let wanted = set(&[1, 3, 4]);
         assert_eq!(next_step(&group(&[1, 2, 3], &[4], &[2]), &wanted), None);
@@ -136,8 +137,8 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_one_does_not_wait_for_a_newcomer_that_never_learns() {
-        // 5 never comes: 3 goes all the same.
+    fn stalled_learner_does_not_block_removal() {
+        // Learner 5 never catches up, but member 3 is still removed.
         let wanted = set(&[1, 2, 5]);
         assert_eq!(next_step(&group(&[1, 2, 3], &[5], &[2]), &wanted), Some(Step::Remove(3)));
     }

@@ -1,8 +1,8 @@
-//! A service's specs over time: what a new one means for its tasks, which are kept, and how an
-//! earlier one is had again. Networks, secrets and configs stay as long as a revision refers to them.
+//! Service revision history: whether a new spec replaces tasks, which revisions are retained, and
+//! rollback. Networks, secrets and configs are kept while a revision references them.
 //!
-//! The number of replicas and the name are no part of a revision: going back undoes no scaling, and a service
-//! that its file calls otherwise by now keeps that name.
+//! The replica count and the name are not part of a revision, so a rollback undoes neither scaling
+//! nor renaming.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,22 +18,22 @@ use crate::store::{
     Changes, Key, Meta, Object, Revision, RevisionId, Service, ServiceMode, Store, Task,
 };
 
-/// Revisions kept of a service, the newest with them.
+/// Maximum number of revisions kept per service, including the current revision.
 pub const KEPT: usize = 10;
-/// A task that comes after one that has failed works when it has run for so long.
+/// How long a task that follows a failure must run to count as working.
 const STEADY: Duration = Duration::from_secs(10);
 
-/// A service as it is to be.
+/// A new or updated service that is not yet committed.
 #[derive(Debug)]
 pub struct Revised {
     /// The service.
     pub service: Service,
-    /// What it becomes by that, when it is another than before.
+    /// The revision to record, if the spec changed.
     revision: Option<Revision>,
 }
 
 impl Revised {
-    /// States the changes. Only the newest revisions are kept.
+    /// Records the service and its new revision, and prunes the oldest revisions.
     pub fn put(self, store: &Store, context: &Context<'_>, changes: &mut Changes) {
         let Self { service, revision } = self;
         let kept: Vec<_> = store.revisions(service.id).collect();
@@ -55,7 +55,7 @@ impl Revised {
     }
 }
 
-/// A new service of that spec.
+/// Creates a service with its first revision.
 #[must_use]
 pub fn first(
     id: ServiceId,
@@ -98,11 +98,12 @@ fn revision_of(service: &Service, number: u64, origin: &str) -> Revision {
     }
 }
 
-/// Whether tasks of a service's newest revision have failed, and none works now. One that an update has brought to
-/// its end has worked: what fails since then may be somebody else's fault.
+/// Returns whether the latest revision has failed tasks and no working task. A revision whose
+/// update completed cleanly never counts as failed, because later failures may have an external
+/// cause.
 fn has_failed(store: &Store, revision: &Revision, now: SystemTime) -> bool {
     let has_worked = |service: &Arc<Service>| match service.update.state() {
-        // Failures that were let pass are told.
+        // A non-empty message means that the update tolerated failures.
         UpdateState::Completed => service.update.message.is_empty(),
         state => state == UpdateState::RolledBack,
     };
@@ -123,7 +124,7 @@ fn has_failed(store: &Store, revision: &Revision, now: SystemTime) -> bool {
     own.iter().any(|task| failed(task)) && !own.iter().any(|task| works(task))
 }
 
-/// A job runs anew.
+/// Starts a new run of a job.
 pub fn begin_run(service: &mut Service, context: &Context<'_>) {
     service.job.iteration += 1;
     service.job.started_at = Some(context.stamp());
@@ -131,9 +132,9 @@ pub fn begin_run(service: &mut Service, context: &Context<'_>) {
     service.job.message.clear();
 }
 
-/// The service with another spec. Tasks are replaced only for what they are made of: not for a
-/// label or a published port, unless their nodes pick its number, which they do for new tasks alone. A
-/// spec of tasks that there was before is known again, so that tasks that are still of it stay.
+/// Applies a new spec to a service. Only changes to the name, the task spec or node-assigned ports
+/// replace tasks; service labels and other ports do not. A task spec that matches a retained
+/// revision reuses its spec version, so matching tasks keep running.
 #[must_use]
 pub fn with_spec(
     store: &Store,
@@ -169,7 +170,7 @@ pub fn with_spec(
     Revised { service: new, revision }
 }
 
-/// An update that was paused goes on.
+/// Returns the service with its paused update or rollback resumed.
 #[must_use]
 pub fn resumed(old: &Service, context: &Context<'_>) -> Service {
     let mut new = old.clone();
@@ -180,7 +181,7 @@ pub fn resumed(old: &Service, context: &Context<'_>) -> Service {
     };
     new.update = UpdateStatus {
         state: state.into(),
-        // What has failed so far does not count any more.
+        // Resetting the start discards earlier failures.
         started_at: Some(context.stamp()),
         ..UpdateStatus::default()
     };
@@ -195,7 +196,8 @@ fn version_of(store: &Store, old: &Service, spec: &ServiceSpec) -> u64 {
     known.map_or(old.last_spec_version + 1, |revision| revision.spec_version)
 }
 
-/// Whether tasks of the two are alike. They are called after their service.
+/// Returns whether two specs produce identical tasks. The name matters because tasks are named
+/// after their service.
 fn makes_the_same(one: &ServiceSpec, other: &ServiceSpec) -> bool {
     one.name == other.name && one.task == other.task && left_to_nodes(one).eq(left_to_nodes(other))
 }
@@ -219,15 +221,16 @@ fn set_replicas(spec: &mut ServiceSpec, replicas: u64) {
     }
 }
 
-/// The revision before the newest.
+/// Returns the revision before the current revision.
 #[must_use]
 pub fn before<'a>(store: &'a Store, service: &Service) -> Option<&'a Arc<Revision>> {
     store.revisions(service.id).rev().nth(1)
 }
 
-/// The newest revision whose tasks are made of something else than those of now, and had not failed: changes of
-/// labels and the like in the middle of an update are not what it goes back from. Where all had failed it is the newest of
-/// them, as in Swarm: nobody knows whether it was their fault, and whoever asks for a rollback wants what was before.
+/// Returns the target for an automatic rollback: the latest revision with a different spec version
+/// that has not failed. This skips metadata-only changes made during the update. If all candidates
+/// have failed, returns the latest, as Swarm does, since their failures may have had an external
+/// cause.
 #[must_use]
 pub fn before_update<'a>(store: &'a Store, service: &Service) -> Option<&'a Arc<Revision>> {
     let current = service.spec_version;
@@ -237,7 +240,7 @@ pub fn before_update<'a>(store: &'a Store, service: &Service) -> Option<&'a Arc<
     };
     let mut failed = BTreeSet::new();
     let sound = others().find(|revision| {
-        // Of several whose tasks are the same the newest tells how they were.
+        // Among revisions with the same spec version, the latest records whether it failed.
         if revision.failed {
             failed.insert(revision.spec_version);
         }
@@ -246,8 +249,8 @@ pub fn before_update<'a>(store: &'a Store, service: &Service) -> Option<&'a Arc<
     sound.or_else(|| others().next())
 }
 
-/// Takes a service back to an earlier revision, with as many replicas as it has now. `reason` says
-/// why when no operator asked for it.
+/// Rolls a service back to `revision`, keeping its current replica count. `reason` becomes the
+/// update status message.
 #[must_use]
 pub fn back_to(
     store: &Store,
@@ -274,7 +277,7 @@ pub fn back_to(
     revised
 }
 
-/// Gives a spec of earlier the name that its service has now, also among those that its tasks have on networks.
+/// Applies the service's current name to an old spec, including its network aliases.
 fn rename(spec: &mut ServiceSpec, service: &Service) {
     let before = std::mem::replace(&mut spec.name, service.spec.name.clone());
     let stack = spec.name.strip_suffix(&*service.short_name).unwrap_or_default();
@@ -285,8 +288,8 @@ fn rename(spec: &mut ServiceSpec, service: &Service) {
     }
 }
 
-/// Full names of the services that can't be without an object that specs refer to: what they are, what
-/// a task of theirs runs, or what an update that goes on may go back to.
+/// Returns the full names of the services that need the object `key`: in their spec, in a task, or
+/// in a revision that an unfinished update may roll back to.
 #[must_use]
 pub fn needed_by(store: &Store, key: Key) -> BTreeSet<String> {
     let names = store.users(key).filter_map(|user| match user {
@@ -301,8 +304,8 @@ pub fn needed_by(store: &Store, key: Key) -> BTreeSet<String> {
     names.collect()
 }
 
-/// States the removal of the revisions that refer to what an operator takes away: nobody can go back to
-/// them any more.
+/// Records the removal of the revisions that reference the deleted objects in `gone`, since they
+/// can no longer be restored.
 pub fn forget(store: &Store, gone: &BTreeSet<Key>, changes: &mut Changes) {
     let users: BTreeSet<Key> = gone.iter().flat_map(|key| store.users(*key)).collect();
     for user in users.into_iter().filter(|user| matches!(user, Key::Revision(_))) {

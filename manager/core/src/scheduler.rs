@@ -33,23 +33,23 @@ use node_usage::Loads;
 use preemption::Preemption;
 use task_group::Kind;
 
-/// The scheduler's memory: what each node has taken on, as of the last event.
+/// The scheduler and its cache of node loads.
 #[derive(Debug, Default)]
 pub struct Scheduler {
     loads: Loads,
-    /// The store's version that the loads are as of.
+    /// Store version that the loads reflect.
     version: u64,
 }
 
 impl Scheduler {
-    /// One that knows what is in the store.
+    /// Creates a scheduler with node loads computed from `store`.
     #[must_use]
     pub fn new(store: &Store) -> Self {
         Self { loads: Loads::of(store), version: store.version() }
     }
 
-    /// Takes in what a commit has changed; `version` is the store's after it. One that it began with
-    /// is passed over.
+    /// Updates the node loads from a commit's events. `version` is the store version after the
+    /// commit. Commits that are already reflected are ignored.
     pub fn observe(&mut self, version: u64, events: &[Event]) {
         if version <= self.version {
             return;
@@ -75,9 +75,8 @@ impl Scheduler {
         }
     }
 
-    /// Places what can be placed. `store` is what was committed up to the last event observed, with
-    /// what the same pass has decided so far. Returns when to look again: at the first task that is
-    /// held back by its restart delay.
+    /// Schedules all pending tasks that are due. `store` must be the last observed commit plus the
+    /// current pass's changes. Returns the earliest time at which a task's restart delay expires.
     pub fn run(
         &mut self,
         store: &Store,
@@ -117,7 +116,7 @@ impl Scheduler {
     }
 }
 
-/// The most important first; those of one kind together, the longest waiting kind first.
+/// Sorts tasks by descending priority, then by task group, oldest group first.
 fn in_order(tasks: &mut [&Arc<Task>]) {
     let mut oldest: BTreeMap<(ServiceId, u64), u64> = BTreeMap::new();
     for task in tasks.iter() {
@@ -131,14 +130,14 @@ fn in_order(tasks: &mut [&Arc<Task>]) {
     });
 }
 
-/// One run.
+/// The state of one scheduler run.
 struct Pass<'a> {
     store: &'a Store,
     loads: &'a mut Loads,
     preemption: Preemption,
-    /// What was added to the loads and is not committed yet.
+    /// Uncommitted tasks that were temporarily added to the loads.
     added: Vec<Task>,
-    /// Nodes that were given something.
+    /// Nodes that were assigned a task.
     used: BTreeSet<NodeId>,
 }
 
@@ -167,7 +166,7 @@ impl Pass<'_> {
                 victim.stop_reason = format!("preempted by {name}.{slot} of priority {priority}");
                 changes.update(context, victim);
             }
-            // Nobody who is less important takes what becomes free first.
+            // Reserve the capacity so that lower-priority tasks cannot take it.
             self.loads.add(&room.promised);
             self.added.push(room.promised);
             reason = room.words;
@@ -178,7 +177,7 @@ impl Pass<'_> {
     fn hold(task: &Task, reason: String, context: &Context<'_>, changes: &mut Changes) {
         if reason != task.status.error {
             let mut held = task.clone();
-            held.status.message = "waits for a node".to_owned();
+            held.status.message = "waiting for a node".to_owned();
             held.status.error = reason;
             changes.update(context, held);
         }
@@ -219,7 +218,8 @@ impl Pass<'_> {
         changes.update(context, placed);
     }
 
-    /// What was decided holds for the nodes as they were read; and is counted when it is committed.
+    /// Adds version preconditions for the nodes used and reverts the temporary loads. They are
+    /// counted again once committed.
     fn end(self, changes: &mut Changes) {
         for node in &self.used {
             if let Some(node) = self.store.node(*node) {

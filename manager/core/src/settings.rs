@@ -1,5 +1,4 @@
-//! What operators decide of the cluster as a whole, with the defaults filled in and the bounds
-//! that keep a cluster alive.
+//! Cluster-wide settings, with their defaults and valid ranges.
 
 use std::time::Duration;
 
@@ -8,48 +7,48 @@ use shoal_proto::v1::ClusterSpec;
 
 use crate::store::Store;
 
-/// Without a word of a node for this long, it is down.
+/// Default heartbeat timeout after which a node is marked down.
 pub const NODE_DOWN_AFTER: Duration = Duration::from_secs(3);
-/// How long nodes' certificates are good for.
+/// Default validity period of node certificates.
 pub const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(90 * 86_400);
-/// How long a node that no manager reaches goes on with tasks that are fenced.
+/// Default time for which a node keeps running fenced tasks after losing contact with the managers.
 pub const FENCING_LEASE: Duration = Duration::from_secs(10);
 
-/// The least time between two tasks that are moved to spread them evenly.
+/// Default minimum interval between rebalancing moves.
 pub const REBALANCE_INTERVAL: Duration = Duration::from_secs(10);
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Two heartbeats.
+/// Minimum heartbeat timeout: two heartbeat periods.
 const LEAST_DOWN_AFTER: Duration = Duration::from_secs(2);
 const LEAST_VALIDITY: Duration = Duration::from_secs(3600);
 const LEAST_LEASE: Duration = Duration::from_secs(3);
 const LEAST_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The settings in force.
+/// The effective cluster settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Settings {
-    /// Without a word of a node for this long, it is down.
+    /// Heartbeat timeout after which a node is marked down.
     pub node_down_after: Duration,
-    /// How long nodes' certificates are good for.
+    /// Validity period of node certificates.
     pub certificate_validity: Duration,
-    /// How long a node that no manager reaches goes on with tasks that are fenced.
+    /// How long a node keeps running fenced tasks after losing contact with the managers.
     pub fencing_lease: Duration,
-    /// A manager that was stopped needs the unlock key.
+    /// Whether a stopped manager needs the unlock key to start.
     pub autolock: bool,
-    /// Tasks are moved to nodes that come or return.
+    /// Whether tasks are moved to nodes that join or recover.
     pub rebalance: bool,
-    /// The least time between two that are moved.
+    /// Minimum interval between rebalancing moves.
     pub rebalance_interval: Duration,
 }
 
-/// A setting that would not do.
+/// Error returned when a setting is out of range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{name} can't be {value:?}; it is from {least:?} to {most:?}")]
+#[error("invalid {name} {value:?}: must be between {least:?} and {most:?}")]
 pub struct SettingError {
-    /// Which.
+    /// Name of the setting.
     pub name: &'static str,
-    /// As asked for.
+    /// The requested value.
     pub value: Duration,
     /// The lower bound.
     pub least: Duration,
@@ -58,7 +57,7 @@ pub struct SettingError {
 }
 
 impl Settings {
-    /// Those of the cluster.
+    /// Reads the settings from the store, applying defaults.
     #[must_use]
     pub fn of(store: &Store) -> Self {
         let spec = store.cluster().and_then(|cluster| cluster.state.spec);
@@ -76,7 +75,7 @@ impl Settings {
         }
     }
 
-    /// As people are shown them: nothing is left to a default.
+    /// Returns the settings as a spec with every field set.
     #[must_use]
     pub fn spec(&self) -> ClusterSpec {
         ClusterSpec {
@@ -89,10 +88,11 @@ impl Settings {
         }
     }
 
-    /// Whether a cluster can live with them.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// The first that is too short or too long.
+    ///
+    /// Returns an error for the first duration that is out of range.
     pub fn check(&self) -> Result<(), SettingError> {
         let bounds = [
             ("node-down-after", self.node_down_after, LEAST_DOWN_AFTER, DAY),
@@ -112,11 +112,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_no_cluster_can_live_with_is_refused() {
+    fn rejects_out_of_range_settings() {
         let fine = Settings::of(&Store::default());
         assert_eq!(fine.check(), Ok(()));
         let short = Settings { node_down_after: Duration::from_secs(1), ..fine };
-        let words = "node-down-after can't be 1s; it is from 2s to 86400s";
+        let words = "invalid node-down-after 1s: must be between 2s and 86400s";
         assert_eq!(short.check().unwrap_err().to_string(), words);
         let long = Settings { fencing_lease: Duration::MAX, ..fine };
         assert_eq!(long.check().unwrap_err().name, "fencing-lease");

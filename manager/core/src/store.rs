@@ -64,13 +64,13 @@ impl Store {
         self.version
     }
 
-    /// The node of that id.
+    /// Returns the node with the given ID.
     #[must_use]
     pub fn node(&self, id: NodeId) -> Option<&Arc<Node>> {
         self.tables.nodes.get(&id)
     }
 
-    /// The node of that name.
+    /// Returns the node with the given name.
     #[must_use]
     pub fn node_by_name(&self, name: &str) -> Option<&Arc<Node>> {
         match self.claims.name(ObjectKind::Node, name)? {
@@ -79,18 +79,18 @@ impl Store {
         }
     }
 
-    /// All nodes by id.
+    /// Returns all nodes in ID order.
     pub fn nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
         self.tables.nodes.values()
     }
 
-    /// The service of that id.
+    /// Returns the service with the given ID.
     #[must_use]
     pub fn service(&self, id: ServiceId) -> Option<&Arc<Service>> {
         self.tables.services.get(&id)
     }
 
-    /// The service of that full name.
+    /// Returns the service with the given full name.
     #[must_use]
     pub fn service_by_name(&self, name: &str) -> Option<&Arc<Service>> {
         match self.claims.name(ObjectKind::Service, name)? {
@@ -99,7 +99,7 @@ impl Store {
         }
     }
 
-    /// Whose container has that name (`container_name` of a compose file).
+    /// Returns the service with the given compose `container_name`.
     #[must_use]
     pub fn service_by_container(&self, name: &str) -> Option<&Arc<Service>> {
         match self.claims.name(ObjectKind::Container, name)? {
@@ -108,19 +108,19 @@ impl Store {
         }
     }
 
-    /// All services by id.
+    /// Returns all services in ID order.
     pub fn services(&self) -> impl Iterator<Item = &Arc<Service>> {
         self.tables.services.values()
     }
 
-    /// What a service was asked to be, the oldest first; the last is what it is now.
+    /// Returns a service's revisions, oldest first. The last is the current revision.
     pub fn revisions(&self, service: ServiceId) -> impl DoubleEndedIterator<Item = &Arc<Revision>> {
         let first = RevisionId { service, number: 0 };
         let last = RevisionId { service, number: u64::MAX };
         self.tables.revisions.range(first..=last).map(|(_, revision)| revision)
     }
 
-    /// The services of a stack.
+    /// Returns the services of a stack.
     pub fn stack_services(&self, stack: StackId) -> impl Iterator<Item = &Arc<Service>> {
         self.used_by.get(Key::Stack(stack)).filter_map(|key| match key {
             Key::Service(id) => self.tables.services.get(&id),
@@ -128,7 +128,7 @@ impl Store {
         })
     }
 
-    /// The networks of a stack.
+    /// Returns the networks of a stack.
     pub fn stack_networks(&self, stack: StackId) -> impl Iterator<Item = &Arc<Network>> {
         self.used_by.get(Key::Stack(stack)).filter_map(|key| match key {
             Key::Network(id) => self.tables.networks.get(&id),
@@ -136,33 +136,33 @@ impl Store {
         })
     }
 
-    /// The task of that id.
+    /// Returns the task with the given ID.
     #[must_use]
     pub fn task(&self, id: TaskId) -> Option<&Arc<Task>> {
         self.tables.tasks.get(&id)
     }
 
-    /// All tasks by id.
+    /// Returns all tasks in ID order.
     pub fn tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
         self.tables.tasks.values()
     }
 
-    /// The tasks of a service by id, history included.
+    /// Returns a service's tasks in ID order, including terminated tasks.
     pub fn service_tasks(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
         self.resolve(self.indexes.tasks_by_service.get(&service))
     }
 
-    /// The tasks that a node was given, by id, history included.
+    /// Returns the tasks assigned to a node in ID order, including terminated tasks.
     pub fn node_tasks(&self, node: NodeId) -> impl Iterator<Item = &Arc<Task>> {
         self.resolve(self.indexes.tasks_by_node.get(&node))
     }
 
-    /// Tasks without addresses yet.
+    /// Returns the tasks that are waiting for address allocation.
     pub fn new_tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
         self.resolve(Some(&self.indexes.new_tasks))
     }
 
-    /// Wanted tasks with addresses and without a node.
+    /// Returns the live tasks that have addresses and are waiting for a node.
     pub fn pending_tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
         self.resolve(Some(&self.indexes.pending_tasks))
     }
@@ -174,13 +174,13 @@ impl Store {
         ids.into_iter().flatten().filter_map(|id| self.tables.tasks.get(id))
     }
 
-    /// The network of that id.
+    /// Returns the network with the given ID.
     #[must_use]
     pub fn network(&self, id: NetworkId) -> Option<&Arc<Network>> {
         self.tables.networks.get(&id)
     }
 
-    /// The network of that full name.
+    /// Returns the network with the given full name.
     #[must_use]
     pub fn network_by_name(&self, name: &str) -> Option<&Arc<Network>> {
         match self.claims.name(ObjectKind::Network, name)? {
@@ -189,12 +189,13 @@ impl Store {
         }
     }
 
-    /// All networks by id.
+    /// Returns all networks in ID order.
     pub fn networks(&self) -> impl Iterator<Item = &Arc<Network>> {
         self.tables.networks.values()
     }
 
-    /// Whether the task is on a node that is down: it may run or not, and nobody can tell.
+    /// Returns whether the task is non-terminal and on a down node, so that its real state is
+    /// unknown.
     #[must_use]
     pub fn is_lost(&self, task: &Task) -> bool {
         let node = task.node.and_then(|node| self.tables.nodes.get(&node));
@@ -202,26 +203,26 @@ impl Store {
             && node.is_some_and(|node| node.status.state() == NodeState::Down)
     }
 
-    /// Whether the task is on a node that is to be emptied.
+    /// Returns whether the task's node is being drained.
     #[must_use]
     pub fn is_leaving(&self, task: &Task) -> bool {
         let node = task.node.and_then(|node| self.tables.nodes.get(&node));
         node.is_some_and(|node| node.spec.availability() == NodeAvailability::Drain)
     }
 
-    /// What is said of the cluster as a whole; none before its first manager has said it.
+    /// Returns the cluster object, or `None` before the first manager has created it.
     #[must_use]
     pub fn cluster(&self) -> Option<&Arc<Cluster>> {
         self.tables.cluster.get(&Only)
     }
 
-    /// The stack of that id.
+    /// Returns the stack with the given ID.
     #[must_use]
     pub fn stack(&self, id: StackId) -> Option<&Arc<Stack>> {
         self.tables.stacks.get(&id)
     }
 
-    /// The stack of that name.
+    /// Returns the stack with the given name.
     #[must_use]
     pub fn stack_by_name(&self, name: &str) -> Option<&Arc<Stack>> {
         match self.claims.name(ObjectKind::Stack, name)? {
@@ -230,18 +231,18 @@ impl Store {
         }
     }
 
-    /// All stacks by id.
+    /// Returns all stacks in ID order.
     pub fn stacks(&self) -> impl Iterator<Item = &Arc<Stack>> {
         self.tables.stacks.values()
     }
 
-    /// That version of a secret or config.
+    /// Returns the payload version with the given ID.
     #[must_use]
     pub fn payload(&self, id: PayloadId) -> Option<&Arc<Payload>> {
         self.tables.payloads.get(&id)
     }
 
-    /// All versions of a secret or config, the oldest first.
+    /// Returns all versions of a payload, oldest first.
     pub fn payload_versions(
         &self,
         kind: PayloadKind,
@@ -253,14 +254,14 @@ impl Store {
         })
     }
 
-    /// The newest version of a secret or config.
+    /// Returns the latest version of a payload.
     #[must_use]
     pub fn newest_payload(&self, kind: PayloadKind, name: &str) -> Option<&Arc<Payload>> {
         self.payload_versions(kind, name).next_back()
     }
 
-    /// Versions that are not the newest of their name; of the kinds that `with_newest` names, also that one. What there
-    /// is one version of costs hardly a look.
+    /// Returns all superseded payload versions, plus the latest versions of the kinds selected by
+    /// `with_newest`. Other single-version payloads are skipped cheaply.
     pub fn older_payloads(
         &self,
         with_newest: fn(PayloadKind) -> bool,
@@ -275,29 +276,30 @@ impl Store {
         })
     }
 
-    /// All versions of all secrets and configs, by id.
+    /// Returns all payload versions in ID order.
     pub fn payloads(&self) -> impl Iterator<Item = &Arc<Payload>> {
         self.tables.payloads.values()
     }
 
-    /// The single container of that id.
+    /// Returns the standalone container with the given ID.
     #[must_use]
     pub fn container(&self, id: ContainerId) -> Option<&Arc<Container>> {
         self.tables.containers.get(&id)
     }
 
-    /// All single containers that are on networks of the cluster, by id.
+    /// Returns the standalone containers attached to cluster networks, in ID order.
     pub fn containers(&self) -> impl Iterator<Item = &Arc<Container>> {
         self.tables.containers.values()
     }
 
-    /// Who holds an address: a task that is not over, a single container, or a service by its VIP.
+    /// Returns the holder of an address: a non-terminal task, a standalone container or a service
+    /// (VIP).
     #[must_use]
     pub fn address_holder(&self, network: NetworkId, address: IpAddr) -> Option<Key> {
         self.claims.address(network, address)
     }
 
-    /// The services with a published port that can't be open beside that one.
+    /// Returns the services that publish a port that conflicts with `port`.
     pub fn port_holders<'a>(&'a self, port: &PortSpec) -> impl Iterator<Item = &'a Arc<Service>> {
         self.claims.port(port).filter_map(|holder| match holder {
             Key::Service(id) => self.tables.services.get(&id),
@@ -305,22 +307,23 @@ impl Store {
         })
     }
 
-    /// The object of that key.
+    /// Returns the object with the given key.
     #[must_use]
     pub fn object(&self, key: Key) -> Option<Object> {
         self.tables.get(key)
     }
 
-    /// All objects, each after what it refers to.
+    /// Returns all objects, each after the objects that it references.
     pub fn objects(&self) -> impl Iterator<Item = Object> + '_ {
         self.tables.all()
     }
 
-    /// Does all of `changes`, or nothing. `index` is the entry's raft index and becomes the
-    /// version of what changes.
+    /// Applies `changes` atomically. `index` is the entry's Raft index and becomes the version of
+    /// the changed objects.
     ///
     /// # Errors
-    /// The first rule that the changes break; the store is then as before, except for its version.
+    ///
+    /// Returns the first conflict. The store is then unchanged except for its version.
     pub fn apply(&mut self, index: u64, changes: Vec<Change>) -> Result<Vec<Event>, Conflict> {
         self.version = index;
         let mut next = self.clone();
@@ -383,8 +386,8 @@ impl Store {
         Ok(Event::Put { old, new })
     }
 
-    /// Sets what a writer has no say in: versions, the time of creation, what was seen of a node, and the status
-    /// of a task that its agent has reported on since the writer read it.
+    /// Sets the fields that writers do not control: versions, the creation time, a node's observed
+    /// state, and any task status that the agent has reported since the writer's read.
     fn seal(index: u64, old: Option<&Object>, mut object: Object) -> Object {
         let meta = object.meta_mut();
         meta.version = index;
@@ -440,7 +443,7 @@ impl Store {
             return None;
         }
         let new = Arc::new(Task { status, ..(*old).clone() });
-        // Most reports: nothing that a task is found by has changed.
+        // Fast path: most reports change no indexed field.
         if old.node.is_some() && !new.state().is_terminal() {
             self.tables.tasks.insert(id, new.clone());
         } else {
@@ -450,7 +453,8 @@ impl Store {
         Some(Event::Put { old: Some(Object::Task(old)), new: Object::Task(new) })
     }
 
-    /// Tasks of a service share what they run: most of a large store would be copies of it.
+    /// Shares the spec and service name between tasks of a service. Copies would dominate the
+    /// memory of a large store.
     fn share(&self, task: &mut Arc<Task>) {
         let others = self.indexes.tasks_by_service.get(&task.service);
         let other = others.and_then(|ids| ids.get_max()).and_then(|id| self.tables.tasks.get(id));
@@ -480,7 +484,7 @@ impl Store {
         self.tables.remove(object.key());
     }
 
-    /// Everything, for a raft snapshot.
+    /// Serializes the store for a Raft snapshot.
     #[must_use]
     pub fn snapshot(&self) -> StoreSnapshot {
         StoreSnapshot {
@@ -491,10 +495,11 @@ impl Store {
         }
     }
 
-    /// The store that [`Self::snapshot`] was taken of.
+    /// Restores a store from the output of [`Self::snapshot`].
     ///
     /// # Errors
-    /// A snapshot with an object that this version of Shoal can't read.
+    ///
+    /// Returns an error if this version of Shoal cannot decode an object.
     pub fn restore(snapshot: StoreSnapshot) -> Result<Self, ConvertError> {
         let mut store = Self { version: snapshot.applied_index, ..Self::default() };
         for object in snapshot.objects {

@@ -1,5 +1,5 @@
-//! What the tests share: a store that commits at once, a clock that only tests move, ids that
-//! grow in the order they are asked for, and builders of the smallest objects that make sense.
+//! Shared test fixtures: a store with immediate commits, a manual clock, sequential IDs and
+//! builders for minimal objects.
 
 mod agent;
 mod property;
@@ -29,7 +29,7 @@ use crate::store::{
 /// One gibibyte.
 pub(crate) const GIB: i64 = 1 << 30;
 
-/// A store and what its loops get from outside.
+/// A store with a test clock and ID generator.
 pub(crate) struct Cluster {
     pub(crate) store: Store,
     pub(crate) now: SystemTime,
@@ -39,13 +39,13 @@ pub(crate) struct Cluster {
 impl Default for Cluster {
     fn default() -> Self {
         let now = UNIX_EPOCH + Duration::from_secs(1_700_000_000);
-        // Above all ids that tests give by hand.
+        // Start above all IDs that tests assign manually.
         Self { store: Store::default(), now, last_id: 1 << 64 }
     }
 }
 
 impl Cluster {
-    /// Runs a loop over the store as it is.
+    /// Calls `run` with the current store and a context.
     pub(crate) fn with<R>(&mut self, run: impl FnOnce(&Store, &mut Context<'_>) -> R) -> R {
         let last_id = &mut self.last_id;
         let mut random = move || {
@@ -55,7 +55,7 @@ impl Cluster {
         run(&self.store, &mut Context { now: self.now, random: &mut random })
     }
 
-    /// Runs a loop; what it states is not committed.
+    /// Calls `run` and returns its changes without committing them.
     pub(crate) fn propose<R>(
         &mut self,
         run: impl FnOnce(&Store, &mut Context<'_>, &mut Changes) -> R,
@@ -65,7 +65,7 @@ impl Cluster {
         (result, changes.into_vec())
     }
 
-    /// Runs a loop and commits what it states.
+    /// Calls `run` and commits its changes.
     pub(crate) fn commit<R>(
         &mut self,
         run: impl FnOnce(&Store, &mut Context<'_>, &mut Changes) -> R,
@@ -75,21 +75,20 @@ impl Cluster {
         result
     }
 
-    /// Commits changes that nothing stands against.
+    /// Commits changes, panicking on a conflict.
     pub(crate) fn apply(&mut self, changes: Vec<Change>) -> Vec<Event> {
         let index = self.store.version() + 1;
-        self.store.apply(index, changes).expect("the changes fit the store")
+        self.store.apply(index, changes).expect("the changes do not conflict")
     }
 
-    /// Makes the object, or replaces the version that is there. What it refers to is made first where it
-    /// is missing.
+    /// Creates or replaces an object, first creating any missing objects that it references.
     pub(crate) fn put(&mut self, object: impl Into<Object>) -> Vec<Event> {
         let object = object.into();
         let expected = self.version_of(object.key());
         loop {
             let index = self.store.version() + 1;
             let mut changes = vec![Change::Put { expected, object: object.clone() }];
-            // A writer has no say in what is seen of a node.
+            // A put does not update a node's observed state.
             if let Object::Node(node) = &object {
                 let description = Box::new(node.description.clone());
                 let seen = [Seen::Description(description), Seen::Status(node.status.clone())];
@@ -98,12 +97,12 @@ impl Cluster {
             match self.store.apply(index, changes) {
                 Ok(events) => return events,
                 Err(Conflict::Missing { key, .. }) => drop(self.put(bare(key))),
-                Err(conflict) => panic!("the object does not fit the store: {conflict}"),
+                Err(conflict) => panic!("cannot store the object: {conflict}"),
             }
         }
     }
 
-    /// Takes the object away, and before it what refers to it.
+    /// Deletes an object after deleting the objects that reference it.
     pub(crate) fn delete(&mut self, key: Key) -> Vec<Event> {
         let expected = self.version_of(key);
         loop {
@@ -111,17 +110,17 @@ impl Cluster {
             match self.store.apply(index, vec![Change::Delete { expected, key }]) {
                 Ok(events) => return events,
                 Err(Conflict::InUse { by, .. }) => drop(self.delete(by)),
-                Err(conflict) => panic!("{key} can't go: {conflict}"),
+                Err(conflict) => panic!("cannot delete {key}: {conflict}"),
             }
         }
     }
 
-    /// Version of the object; 0 when there is none.
+    /// Returns the object's version, or 0 if it does not exist.
     pub(crate) fn version_of(&self, key: Key) -> u64 {
         self.store.object(key).map_or(0, |object| object.meta().version)
     }
 
-    /// An agent says that the task is in that state since now.
+    /// Simulates an agent reporting that the task has just entered `state`.
     pub(crate) fn report(&mut self, task: TaskId, state: TaskState) -> Vec<Event> {
         let since = Some(timestamp(self.now));
         let mut status = TaskStatus { state: state.into(), since, ..TaskStatus::default() };
@@ -134,7 +133,7 @@ impl Cluster {
         self.apply(vec![Change::Report { task, status }])
     }
 
-    /// Every agent does what is wanted of its tasks, at once.
+    /// Simulates all agents bringing their tasks to the desired state.
     pub(crate) fn agents(&mut self) -> Vec<Event> {
         let behind: Vec<Arc<Task>> = self
             .store
@@ -150,28 +149,28 @@ impl Cluster {
         events
     }
 
-    /// The task of that number.
+    /// Returns the task with the given numeric ID.
     pub(crate) fn task(&self, number: u128) -> &Task {
-        self.store.task(TaskId::from_bits(number)).expect("the task is there")
+        self.store.task(TaskId::from_bits(number)).expect("the task exists")
     }
 }
 
-/// The smallest object of that key.
+/// Builds a minimal object for `key`.
 fn bare(key: Key) -> Object {
     match key {
         Key::Node(id) => node(id.bits()).into(),
         Key::Stack(id) => stack(id.bits(), &format!("stack-{}", id.bits())).into(),
         Key::Network(id) => network(id.bits(), &format!("network-{}", id.bits()), "").into(),
         Key::Service(id) => service(id.bits(), &format!("service-{}", id.bits()), 0).into(),
-        _ => panic!("{key} has to be made first"),
+        _ => panic!("{key} must be created first"),
     }
 }
 
-/// The same numbers for the same seed, spread well enough for tests.
+/// A seeded linear congruential generator for deterministic tests.
 pub(crate) struct Lcg(pub(crate) u64);
 
 impl Lcg {
-    /// A number under `bound`.
+    /// Returns a number in `0..bound`.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963);
         (self.0 >> 33) % bound
@@ -182,7 +181,7 @@ pub(crate) fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
 }
 
-/// A node that is ready, with four CPUs and four gibibytes.
+/// Builds a ready node with four CPUs and 4 GiB of memory.
 pub(crate) fn node(number: u128) -> Node {
     let resources = Resources { nano_cpus: 4_000_000_000, memory_bytes: 4 * GIB, pids: 0 };
     Node {
@@ -195,14 +194,14 @@ pub(crate) fn node(number: u128) -> Node {
     }
 }
 
-/// A network without addresses yet; an empty subnet asks for one of the pool.
+/// Builds an unallocated network. An empty `subnet` requests automatic allocation.
 pub(crate) fn network(number: u128, name: &str, subnet: &str) -> Network {
     let spec =
         NetworkSpec { name: name.to_owned(), subnet: subnet.to_owned(), ..NetworkSpec::default() };
     Network::new(NetworkId::from_bits(number), spec, None)
 }
 
-/// The network with IPv6; an empty subnet asks for one of the cluster's.
+/// Enables IPv6 on a network. An empty `subnet6` requests automatic allocation.
 pub(crate) fn dual_stack(mut network: Network, subnet6: &str) -> Network {
     let spec = Arc::make_mut(&mut network.spec);
     spec.enable_ipv6 = true;
@@ -221,7 +220,7 @@ pub(crate) fn service_spec(name: &str, replicas: u64) -> ServiceSpec {
         name: name.to_owned(),
         task: Some(TaskSpec { container: Some(container), ..TaskSpec::default() }),
         mode: Some(ServiceMode { mode: Some(mode) }),
-        // A task that runs is good at once.
+        // Skip the monitor period.
         update: Some(UpdateConfig {
             monitor: Some(proto_duration(Duration::ZERO)),
             ..UpdateConfig::default()
@@ -248,22 +247,22 @@ pub(crate) fn service(number: u128, name: &str, replicas: u64) -> Service {
     }
 }
 
-/// The service's spec, to be changed.
+/// Returns a mutable reference to the service's spec.
 pub(crate) fn spec_of(service: &mut Service) -> &mut ServiceSpec {
     Arc::make_mut(&mut service.spec)
 }
 
-/// What the service's tasks are made from, to be changed.
+/// Returns a mutable reference to the service's task spec.
 pub(crate) fn task_spec_of(service: &mut Service) -> &mut TaskSpec {
     spec_of(service).task.get_or_insert_default()
 }
 
-/// Port 80 of a container, open as `published`; 0 asks for a number.
+/// Builds an ingress port for container port 80. 0 requests a dynamic port.
 pub(crate) fn port(published: u32) -> PortSpec {
     PortSpec { target_port: 80, published_port: published, ..PortSpec::default() }
 }
 
-/// The same on the node of each task alone; 0 leaves the number to the node.
+/// Builds a host-mode port for container port 80. 0 lets the node pick the port.
 pub(crate) fn host_port(published: u32) -> PortSpec {
     PortSpec { mode: PublishMode::Host.into(), ..port(published) }
 }
@@ -278,7 +277,7 @@ pub(crate) fn stack(number: u128, name: &str) -> Stack {
     }
 }
 
-/// Services `NAME_SERVICE` with one replica each, all on the stack's network `NAME_net`.
+/// Builds a stack with single-replica services `NAME_SERVICE` on network `NAME_net`.
 pub(crate) fn stack_spec(name: &str, services: &[&str]) -> StackSpec {
     let service = |service: &&str| {
         let mut spec = service_spec(&format!("{name}_{service}"), 1);
@@ -296,13 +295,13 @@ pub(crate) fn stack_spec(name: &str, services: &[&str]) -> StackSpec {
     }
 }
 
-/// A service of the stack, by its short name.
+/// Returns the spec of a stack's service by its short name.
 pub(crate) fn declared<'a>(stack: &'a mut StackSpec, name: &str) -> &'a mut ServiceSpec {
     let service = stack.services.iter_mut().find(|service| service.name == name);
     service.and_then(|service| service.spec.as_mut()).expect("the stack has the service")
 }
 
-/// A task that was just made.
+/// Builds a task in state `New`.
 pub(crate) fn task(number: u128, service: &Service, slot: u64) -> Task {
     Task {
         id: TaskId::from_bits(number),
@@ -334,20 +333,20 @@ pub(crate) fn task(number: u128, service: &Service, slot: u64) -> Task {
     }
 }
 
-/// The task with addresses, waiting for a node.
+/// Moves a task to state `Pending`.
 pub(crate) fn pending(mut task: Task) -> Task {
     task.status.set_state(TaskState::Pending);
     task
 }
 
-/// The task in that state on a node.
+/// Assigns a task to a node and sets its state.
 pub(crate) fn placed(mut task: Task, node: u128, state: TaskState) -> Task {
     task.node = Some(NodeId::from_bits(node));
     task.status.set_state(state);
     task
 }
 
-/// Service `number` on network `net`, open on every node or not.
+/// Builds a service on network `net`, with an ingress port if `open` is set.
 pub(crate) fn reachable(number: u128, net: u128, open: bool) -> Service {
     let mut service = service(number, &format!("service-{number}"), 1);
     task_spec_of(&mut service).networks = vec![attached(&network(net, "", ""))];
@@ -360,7 +359,7 @@ fn on_network(net: u128, host: u128) -> Vec<Attachment> {
     vec![Attachment { network: NetworkId::from_bits(net), address, aliases: Vec::new() }]
 }
 
-/// A task of that service with an address on its network.
+/// Builds a scheduled task with an address on network `net`.
 pub(crate) fn at_work(
     number: u128,
     service: &Service,
@@ -372,7 +371,8 @@ pub(crate) fn at_work(
     Task { networks, ..placed(task(number, service, number as u64), node, state) }
 }
 
-/// A single container on the network; its addresses are apart from those of tasks.
+/// Builds a standalone container on network `net`. Its address does not collide with task
+/// addresses.
 pub(crate) fn lone(number: u128, net: u128, node: u128) -> Container {
     Container {
         id: ContainerId::from_bits(number),
@@ -384,7 +384,7 @@ pub(crate) fn lone(number: u128, net: u128, node: u128) -> Container {
     }
 }
 
-/// The node with an address, which its agent has said.
+/// Sets the node's advertised address.
 pub(crate) fn found(mut node: Node) -> Node {
     node.status.address = format!("192.0.2.{}:2377", node.id.bits());
     node

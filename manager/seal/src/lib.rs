@@ -1,10 +1,12 @@
-//! Encryption at rest of the log and the snapshots: XChaCha20-Poly1305 (draft-irtf-cfrg-xchacha)
-//! with a random nonce before each ciphertext, which 192 bits leave room for without counting.
+//! Encryption at rest for the Raft log and snapshots, using XChaCha20-Poly1305
+//! (draft-irtf-cfrg-xchacha). Each ciphertext is prefixed with a random nonce; at 192 bits, no
+//! counter is needed.
 //!
-//! What is sealed is bound to its place, so that a piece can't be put in another's.
+//! Associated data binds each ciphertext to its location, so ciphertexts cannot be swapped.
 //!
-//! It is a crate of its own so that development builds can optimise it: the cipher is generic, and whoever uses it
-//! compiles it. Unoptimised it takes a second for three megabytes of the log, in which a manager does nothing else.
+//! This is a separate crate so that debug builds can optimize it: the cipher is generic and is
+//! compiled in the crate that uses it. Unoptimized, it blocks the manager for one second per three
+//! megabytes of log.
 
 use std::fmt;
 
@@ -13,48 +15,50 @@ use chacha20poly1305::{Key, KeyInit, XChaCha20Poly1305, XNonce};
 
 const NONCE: usize = 24;
 
-/// A key of 256 bits.
+/// A 256-bit data encryption key.
 #[derive(Clone)]
 pub struct DataKey(XChaCha20Poly1305, [u8; 32]);
 
-/// What was sealed with another key, for another place, or is damaged.
+/// Error returned when decryption fails because of a wrong key, wrong associated data or
+/// corruption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("it can't be decrypted: the key is another, or it is damaged")]
+#[error("decryption failed: wrong key or corrupt data")]
 pub struct SealError;
 
 impl DataKey {
-    /// A new one.
+    /// Generates a random key.
     #[must_use]
     pub fn generate() -> Self {
         Self::from_bytes(XChaCha20Poly1305::generate_key(&mut OsRng).into())
     }
 
-    /// The key of these bytes.
+    /// Creates a key from raw bytes.
     #[must_use]
     pub fn from_bytes(bytes: [u8; 32]) -> Self {
         Self(XChaCha20Poly1305::new(Key::from_slice(&bytes)), bytes)
     }
 
-    /// Its bytes.
+    /// Returns the raw key bytes.
     #[must_use]
     pub fn bytes(&self) -> &[u8; 32] {
         &self.1
     }
 
-    /// Encrypts for a place.
+    /// Encrypts `plain` with `place` as associated data.
     #[must_use]
     pub fn seal(&self, place: &[u8], plain: &[u8]) -> Vec<u8> {
         let nonce = XChaCha20Poly1305::generate_nonce(&mut OsRng);
         let payload = Payload { msg: plain, aad: place };
         let cipher = self.0.encrypt(&nonce, payload);
-        let cipher = cipher.expect("the cipher refuses nothing below 256 GiB");
+        let cipher = cipher.expect("encryption cannot fail for inputs below 256 GiB");
         [nonce.as_slice(), &cipher].concat()
     }
 
-    /// Decrypts what [`Self::seal`] has encrypted for that place.
+    /// Decrypts the output of [`Self::seal`].
     ///
     /// # Errors
-    /// It is not that.
+    ///
+    /// Returns an error if the key or associated data differs, or the ciphertext is corrupt.
     pub fn open(&self, place: &[u8], sealed: &[u8]) -> Result<Vec<u8>, SealError> {
         let (nonce, cipher) = sealed.split_at_checked(NONCE).ok_or(SealError)?;
         let payload = Payload { msg: cipher, aad: place };
@@ -73,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_sealed_opens_with_its_key_in_its_place_alone() {
+    fn decryption_requires_same_key_and_associated_data() {
         let key = DataKey::generate();
         let sealed = key.seal(b"entry 1", b"secret");
         assert!(!sealed.windows(6).any(|part| part == b"secret"));

@@ -1,4 +1,4 @@
-//! What operators do to the cluster as a whole: settings, keys, the root, backups.
+//! Cluster-wide operations: settings, the unlock key, root CA rotation and backups.
 
 use std::pin::Pin;
 use std::time::SystemTime;
@@ -19,7 +19,7 @@ use crate::ca::ClusterCa;
 use crate::keys::UnlockKey;
 use crate::{backup, ca_rotation};
 
-/// Bytes of a backup in one message.
+/// Maximum bytes of backup data per message.
 const PART: usize = 1 << 20;
 
 fn cluster(store: &Store) -> Result<&Cluster, Status> {
@@ -40,7 +40,7 @@ pub(super) fn describe(store: &Store) -> Result<GetClusterResponse, Status> {
     })
 }
 
-/// Everything, in the form that an agent restores from.
+/// Streams a backup of the store in the format that `agent --restore` reads.
 pub(super) fn backup(
     store: &Store,
 ) -> Pin<Box<dyn Stream<Item = Result<BackupPart, Status>> + Send>> {
@@ -53,7 +53,7 @@ pub(super) fn backup(
 }
 
 impl Api {
-    /// Changes the cluster's own object.
+    /// Modifies the cluster object and commits it if it changed.
     async fn change_cluster<T>(
         &self,
         decide: impl Fn(&Store, &mut ClusterState) -> Result<T, Status>,
@@ -142,7 +142,7 @@ impl Api {
             }
             _ => {
                 return Err(Status::invalid_argument(
-                    "a root of your own needs its certificate and its key",
+                    "a custom root CA requires both a certificate and a key",
                 ));
             }
         };
@@ -151,8 +151,8 @@ impl Api {
                 if let Some(next) = &state.next_root {
                     return match &given {
                         Some(given) if given != next => Err(Status::failed_precondition(
-                            "the root is being replaced already; wait until that is done: \
-                             \"ctl cluster ca\" shows how far it is",
+                            "a root CA rotation is already in progress; wait for it to finish \
+                             (see \"ctl cluster ca\")",
                         )),
                         _ => Ok(next.cert_pem.clone()),
                     };
@@ -164,7 +164,7 @@ impl Api {
                 };
                 let root_pem = next.cert_pem.clone();
                 if state.root.as_ref() == Some(&next) {
-                    return Err(Status::invalid_argument("that is the cluster's root already"));
+                    return Err(Status::invalid_argument("this certificate is already the cluster's root CA"));
                 }
                 state.next_root = Some(next);
                 state.next_root_issues = false;

@@ -1,4 +1,5 @@
-//! The calls of the control API, one method each: what takes more than a look at the store is beside it.
+//! gRPC handlers of the control API. Anything beyond a simple read is implemented in the sibling
+//! modules.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What stands against a request, as its caller is told.
+//! Maps lookup and deploy errors to gRPC statuses.
 
 use shoal_core::deploy::DeployError;
 use shoal_core::lookup::LookupError;
@@ -8,7 +8,7 @@ use tonic::Status;
 
 use super::{networks, payloads};
 
-/// An error's metadata may say which keys of a compose file it is about: `services/web/ports`.
+/// Error metadata key for the offending compose file path, such as `services/web/ports`.
 const PLACE: &str = "shoal-place";
 
 pub(super) fn not_found(error: LookupError) -> Status {
@@ -22,7 +22,7 @@ pub(super) fn not_found(error: LookupError) -> Status {
     }
 }
 
-/// Says beside the words which keys of the compose file they are about.
+/// Adds the offending compose file path to a status's metadata.
 pub(super) fn with_place(place: Option<String>, mut status: Status) -> Status {
     if let Some(place) = place.and_then(|place| place.parse().ok()) {
         status.metadata_mut().insert(PLACE, place);

@@ -1,4 +1,4 @@
-//! What has happened lately, and what happens.
+//! Streams past and live cluster events.
 
 use std::pin::Pin;
 use std::time::SystemTime;
@@ -13,7 +13,7 @@ use crate::raft::Raft;
 
 type Entries = Pin<Box<dyn Stream<Item = Result<HistoryEntry, Status>> + Send>>;
 
-/// Ends at the time until which it was asked for.
+/// Streams the requested events until the request's `until` time.
 pub(super) fn stream(raft: Raft, request: WatchHistoryRequest) -> Entries {
     let since = request.since.as_ref().map(system_time);
     let until = request.until.as_ref().map(system_time);
@@ -49,7 +49,7 @@ pub(super) fn stream(raft: Raft, request: WatchHistoryRequest) -> Entries {
             entries = match commit {
                 Ok(commit) => commit.store.history(last),
                 Err(RecvError::Lagged(_)) => raft.store().history(last),
-                Err(RecvError::Closed) => Err(Status::unavailable("this manager stops; ask again"))?,
+                Err(RecvError::Closed) => Err(Status::unavailable("this manager is shutting down; try again"))?,
             };
         }
     })

@@ -1,30 +1,30 @@
-//! What the node that answers tells of itself, and of the cluster in numbers.
+//! Builds the `GetInfo` response: local node details and cluster totals.
 
 use shoal_core::store::Store;
 use shoal_proto::v1::{GetInfoResponse, NodeDescription, NodeRole, TaskState};
 
 use super::{Shared, nodes};
 
-/// What the node that answers tells of itself.
+/// Static information about the local node.
 #[derive(Debug, Clone, Default)]
 pub struct NodeInfo {
     /// The agent's version.
     pub version: String,
     /// The node's name.
     pub name: String,
-    /// Its host.
+    /// Description of the host.
     pub description: NodeDescription,
-    /// Its data folder.
+    /// The data directory.
     pub data_dir: String,
-    /// Where it listens for other nodes.
+    /// Listen address for cluster traffic.
     pub listen_address: String,
-    /// Where other nodes find it.
+    /// Address advertised to other nodes.
     pub advertise_address: String,
-    /// "v2", "v1" or "hybrid".
+    /// Cgroup mode: "v2", "v1" or "hybrid".
     pub cgroups: String,
-    /// The firewall's driver.
+    /// Name of the firewall backend.
     pub firewall: String,
-    /// The kernel's, new with each boot.
+    /// The kernel's boot ID.
     pub boot_id: String,
 }
 

@@ -1,4 +1,4 @@
-//! Logs of a stack, a service or a task, from all nodes that have a part of them.
+//! Collects the logs of a stack, service or task from all nodes involved.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
@@ -18,10 +18,11 @@ use tonic::Status;
 use crate::logs::{Answer, LogBroker, Place, Progress, Subscription};
 use crate::raft::{Commit, Raft};
 
-/// An agent that starts anew is back before that, and its readers need not know.
+/// How long a node may be disconnected before the client is notified. Long enough to hide an agent
+/// restart.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Whose logs.
+/// The object whose logs were requested.
 pub(super) enum Selection {
     Stack(StackId),
     Service(ServiceId),
@@ -38,7 +39,7 @@ impl Selection {
         }
         match lookup::service(store, &request.service) {
             Ok(service) => Ok(Self::Service(service.id)),
-            // As in Docker, a task will do where a service is asked for.
+            // As in Docker, accept a task in place of a service.
             Err(error) => match lookup::task(store, &request.service) {
                 Ok(task) => Ok(Self::Task(task.id)),
                 Err(_) => Err(error),
@@ -56,7 +57,7 @@ impl Selection {
         }
     }
 
-    /// All tasks that there are of it.
+    /// Returns all selected tasks.
     fn all(&self, store: &Store) -> Vec<Arc<Task>> {
         match self {
             Self::Stack(stack) => {
@@ -68,14 +69,14 @@ impl Selection {
         }
     }
 
-    /// The same as of now.
+    /// Returns the latest store and the selected tasks in it.
     fn newest(&self, raft: &Raft) -> (Store, Vec<Arc<Task>>) {
         let store = raft.store();
         let tasks = self.all(&store);
         (store, tasks)
     }
 
-    /// Those that a commit has changed.
+    /// Returns the selected tasks that `commit` changed.
     fn changed(&self, commit: &Commit) -> Vec<Arc<Task>> {
         let tasks = commit.events.iter().filter_map(|event| match event {
             Event::Put { new: Object::Task(task), .. } => Some(task),
@@ -87,8 +88,8 @@ impl Selection {
 
 type Entries = Pin<Box<dyn Stream<Item = Result<LogEntry, Status>> + Send>>;
 
-/// When following, tasks that come later are read from their beginning, and a node that was lost goes on where it
-/// was when it is back.
+/// Streams the selected logs. When following, new tasks are read from the start, and a reconnected
+/// node resumes where it left off.
 pub(super) fn stream(
     raft: Raft,
     broker: Arc<LogBroker>,
@@ -109,7 +110,7 @@ pub(super) fn stream(
         }
         reading.options.tail = -1;
         loop {
-            // Tasks that there may be something to ask for.
+            // Tasks that may need a new log request.
             let mut found = None;
             let late = reading.late_at();
             let answer = tokio::select! {
@@ -125,12 +126,12 @@ pub(super) fn stream(
                             Some((commit.store, changed))
                         }
                         Err(RecvError::Closed) => return,
-                        // The newest state has every task.
+                        // Commits were missed, so rescan the latest state.
                         Ok(_) | Err(RecvError::Lagged(_)) => Some(selection.newest(&raft)),
                     };
                     None
                 }
-                // The sender is the broker's.
+                // The broker owns the sender, so the channel cannot close.
                 _ = arrivals.changed(), if options.follow => {
                     found = Some(selection.newest(&raft));
                     None
@@ -143,14 +144,14 @@ pub(super) fn stream(
                 }
             };
             match answer {
-                // What a node has against a log is no line of it.
+                // Errors from nodes are forwarded without advancing the log position.
                 Some(Answer::Line(_, entry)) if !entry.error.is_empty() => yield entry,
                 Some(Answer::Line(question, entry)) => {
                     let place = reading.take(&question, &entry);
                     if place == Place::AfterGap {
                         let task = format!("{}.{}", entry.service_name, entry.slot);
-                        let error = format!("{task}: lines may be missing here: the log was full \
-                                             while its node was out of reach");
+                        let error = format!("{task}: lines may be missing here: the log was full while its node \
+                             was unreachable");
                         yield LogEntry { node_id: entry.node_id.clone(), error, ..LogEntry::default() };
                     }
                     if place != Place::Read {
@@ -159,11 +160,11 @@ pub(super) fn stream(
                 }
                 Some(Answer::Lost(question, node)) if options.follow => {
                     reading.lose(&question, node);
-                    // It may be back already.
+                    // The node may already have reconnected.
                     found = Some(selection.newest(&raft));
                 }
                 Some(Answer::Lost(_, node)) => {
-                    yield about(node, "the node was lost; a part of its logs is missing".to_owned());
+                    yield about(node, "the node disconnected; some of its logs are missing".to_owned());
                 }
                 None => {}
             }
@@ -176,12 +177,12 @@ pub(super) fn stream(
     })
 }
 
-/// What a reader has of each task's log, and what is missing.
+/// A client's read position in each task's log.
 struct Reading {
-    /// For tasks that were not asked for yet.
+    /// Options for tasks that have not been requested yet.
     options: LogOptions,
     tasks: BTreeMap<TaskId, Progress>,
-    /// Nodes out of reach, with the time at which the reader is to be told; none: it was.
+    /// Unreachable nodes, with the time to notify the client. `None` once it has been notified.
     away: BTreeMap<NodeId, Option<Instant>>,
 }
 
@@ -200,13 +201,13 @@ impl Reading {
         self.away.entry(node).or_insert_with(|| Some(Instant::now() + PATIENCE));
     }
 
-    /// When the reader is to be told of a node.
+    /// Returns when the next unreachable-node notice is due.
     fn late_at(&self) -> Option<Instant> {
         self.away.values().flatten().min().copied()
     }
 
-    /// Asks the nodes of those tasks that have a log, or will have, for what is missing of it; returns what to tell
-    /// the reader of nodes out of reach.
+    /// Requests the unread logs of started tasks from their nodes. Returns any due notices about
+    /// unreachable nodes.
     fn ask(
         &mut self,
         store: &Store,
@@ -234,7 +235,7 @@ impl Reading {
         self.tell(store)
     }
 
-    /// Whether the node was there to be asked.
+    /// Sends one log request. Returns `false` if the node is not connected.
     fn ask_one(
         &mut self,
         node: NodeId,
@@ -252,7 +253,7 @@ impl Reading {
         true
     }
 
-    /// Of nodes that have been out of reach for too long, once.
+    /// Returns a one-time notice for each node that has been unreachable for too long.
     fn tell(&mut self, store: &Store) -> Vec<LogEntry> {
         let now = Instant::now();
         let late = self.away.iter_mut().filter(|(_, at)| at.is_some_and(|at| at <= now));
@@ -260,16 +261,16 @@ impl Reading {
             *at = None;
             let name = store.node(*node).map_or_else(|| node.to_string(), |n| n.spec.name.clone());
             let rest = match self.options.follow {
-                true => "comes when it is back",
-                false => "is missing",
+                true => "will follow when it reconnects",
+                false => "are missing",
             };
-            about(*node, format!("node {name} can't be reached; its part of the logs {rest}"))
+            about(*node, format!("node {name} is unreachable; its logs {rest}"))
         });
         late.collect()
     }
 }
 
-/// What is no line of a log.
+/// Builds an error entry about `node`.
 fn about(node: NodeId, error: String) -> LogEntry {
     LogEntry { node_id: node.to_string(), error, ..LogEntry::default() }
 }

@@ -1,4 +1,4 @@
-//! Networks of no stack, and what is shown of all.
+//! Control API handlers for creating, inspecting and removing networks.
 
 use std::net::IpAddr;
 
@@ -31,7 +31,7 @@ pub(super) fn refused(error: NetworkError) -> Status {
     }
 }
 
-/// Who has an address; in the order of those.
+/// An allocated address and its holder, ordered by address.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Held {
     address: IpAddr,

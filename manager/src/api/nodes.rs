@@ -1,4 +1,4 @@
-//! What operators do to nodes, and what they are shown of them.
+//! Control API handlers for listing, updating and removing nodes.
 
 use std::collections::BTreeSet;
 
@@ -17,14 +17,14 @@ use super::Api;
 use super::error::not_found;
 use crate::raft::Raft;
 
-/// The node that leads; none when nobody is known to.
+/// Returns the ID of the leader node, if known.
 pub(super) fn leader(store: &Store, raft: &Raft) -> Option<NodeId> {
     let leader = raft.status().leader;
     let node = store.nodes().find(|node| node.raft_id.is_some_and(|id| id.get() == leader))?;
     Some(node.id)
 }
 
-/// What is not in the store: who leads the managers, and who has a say among them.
+/// Raft state that is not in the store: the leader and the voters.
 pub(super) struct Group {
     leader: u64,
     voters: BTreeSet<u64>,
@@ -36,7 +36,7 @@ impl Group {
     }
 }
 
-/// A node with its part among the managers, and the room that it has.
+/// Converts a node to its API form, adding its manager status and capacity.
 pub(super) fn shown(store: &Store, group: &Group, node: &Node) -> shoal_proto::v1::Node {
     let mut shown = shoal_proto::v1::Node::from(node);
     shown.leader = node.raft_id.is_some_and(|id| id.get() == group.leader);
@@ -56,7 +56,7 @@ pub(super) fn shown(store: &Store, group: &Group, node: &Node) -> shoal_proto::v
     shown
 }
 
-/// Where managers are to be found.
+/// Returns the addresses of the ready managers.
 pub(super) fn manager_addresses(store: &Store) -> Vec<String> {
     let managers = store.nodes().filter(|node| node.spec.role() == NodeRole::Manager);
     let ready = managers.filter(|node| node.status.state() == NodeState::Ready);
@@ -80,7 +80,7 @@ fn refused(error: NodeError) -> Status {
 fn known<T: TryFrom<i32>>(what: &str, number: Option<i32>) -> Result<Option<T>, Status> {
     let read = |number| {
         T::try_from(number)
-            .map_err(|_| Status::invalid_argument(format!("there is no {what} {number}")))
+            .map_err(|_| Status::invalid_argument(format!("unknown {what} {number}")))
     };
     number.map(read).transpose()
 }

@@ -1,4 +1,4 @@
-//! Secrets and configs. A secret's data are taken and never shown.
+//! Control API handlers for secrets and configs. Secret data is write-only.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +45,7 @@ fn without_data(payload: &Payload) -> shoal_proto::v1::Payload {
 
 fn summary(store: &Store, newest: &Payload) -> PayloadSummary {
     let (kind, name) = (newest.kind(), &newest.spec.name);
-    // What a tag means is no secret, and short.
+    // A tag's data is just a digest, which is short and not secret.
     let shown = match kind {
         PayloadKind::Tag => newest.into(),
         _ => without_data(newest),
@@ -82,7 +82,7 @@ pub(super) fn get(
     Ok(GetPayloadResponse { payload: Some(shown), summary: Some(summary(store, newest)) })
 }
 
-/// Names of a stack's secrets and configs.
+/// Returns the names of a stack's secrets and configs.
 pub(super) fn of_stack(store: &Store, stack: StackId) -> (Vec<String>, Vec<String>) {
     let of = |kind| names(store, kind, Some(stack)).into_iter().map(str::to_owned).collect();
     (of(PayloadKind::Secret), of(PayloadKind::Config))

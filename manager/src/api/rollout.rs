@@ -1,4 +1,4 @@
-//! How far services are on their way to what a change has asked of them.
+//! Streams rollout progress to clients.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -19,16 +19,16 @@ use tonic::Status;
 use crate::linearizable_read;
 use crate::raft::{Commit, Raft};
 
-/// Changes in this time are looked at together.
+/// Debounce interval for store changes.
 const PACE: Duration = Duration::from_millis(50);
-/// A manager that has lost its leader hears of no commit.
+/// Fallback polling interval, because a manager without a leader receives no commits.
 const LOOK: Duration = Duration::from_secs(2);
-/// Nobody watches a service come up for longer.
+/// Maximum monitor period.
 const LONGEST: Duration = Duration::from_secs(86_400);
 
 fn awaited(service: AwaitedService) -> Result<Awaited, Status> {
     let id: ServiceId = service.id.parse().map_err(|error| {
-        Status::invalid_argument(format!("the service {}: {error}", service.name))
+        Status::invalid_argument(format!("service {}: {error}", service.name))
     })?;
     Ok(Awaited {
         service: id,
@@ -40,7 +40,7 @@ fn awaited(service: AwaitedService) -> Result<Awaited, Status> {
     })
 }
 
-/// What all of them come to together.
+/// Evaluates the combined rollout status of all services.
 fn judge(store: &Store, awaited: &[Awaited]) -> RolloutStatus {
     let now = SystemTime::now();
     let mut status = RolloutStatus::default();
@@ -71,7 +71,8 @@ fn judge(store: &Store, awaited: &[Awaited]) -> RolloutStatus {
     status
 }
 
-/// How long all of them have been there, when they are. What has nothing that runs can't end.
+/// Returns how long all current tasks have been running. Returns the maximum if nothing is running,
+/// since nothing can then exit.
 fn there_for(store: &Store, awaited: &[Awaited]) -> Duration {
     let since = awaited.iter().filter_map(|service| rollout::up_since(store, service)).max();
     since.map_or(LONGEST, |since| since.elapsed().unwrap_or_default())
@@ -79,7 +80,7 @@ fn there_for(store: &Store, awaited: &[Awaited]) -> Duration {
 
 type Statuses = Pin<Box<dyn Stream<Item = Result<RolloutStatus, Status>> + Send>>;
 
-/// Tells each change, and ends with the outcome.
+/// Streams each change in rollout status, ending with the final outcome.
 pub(super) fn stream(raft: Raft, request: WatchRolloutRequest) -> Result<Statuses, Status> {
     let monitor = request.monitor.as_ref().map(std_duration).unwrap_or_default().min(LONGEST);
     let awaited: Vec<Awaited> =
@@ -89,7 +90,7 @@ pub(super) fn stream(raft: Raft, request: WatchRolloutRequest) -> Result<Statuse
         commit.touches(|object| match object {
             Object::Service(service) => ids.contains(&service.id),
             Object::Task(task) => ids.contains(&task.service),
-            // What was on one that is lost is wanted elsewhere.
+            // A node going down causes rescheduling.
             Object::Node(_) => true,
             _ => false,
         })
@@ -103,7 +104,7 @@ pub(super) fn stream(raft: Raft, request: WatchRolloutRequest) -> Result<Statuse
             let there_for = there_for(&store, &awaited);
             drop(store);
             if status.state() == RolloutState::Done {
-                // What has run for long needs no watching.
+                // Time that the tasks have already been running counts toward the monitor period.
                 let begun = || {
                     let now = Instant::now();
                     now.checked_sub(there_for.min(monitor)).unwrap_or(now)
@@ -116,7 +117,7 @@ pub(super) fn stream(raft: Raft, request: WatchRolloutRequest) -> Result<Statuse
                 done_since = None;
             }
             let is_over = status.state() != RolloutState::UnderWay;
-            // What is known here may be old by now.
+            // Without a leader, the local state may be stale.
             if !is_over && raft.status().leader == 0 {
                 status.reasons = vec![linearizable_read::no_leader(&raft).message().to_owned()];
             }
@@ -132,7 +133,7 @@ pub(super) fn stream(raft: Raft, request: WatchRolloutRequest) -> Result<Statuse
                 loop {
                     match commits.recv().await {
                         Ok(commit) if !concerns(&commit) => {}
-                        // Whatever was missed, all is looked at anew.
+                        // Missed commits are harmless, because everything is reevaluated.
                         Ok(_) | Err(RecvError::Lagged(_)) => return true,
                         Err(RecvError::Closed) => return false,
                     }
@@ -147,7 +148,7 @@ pub(super) fn stream(raft: Raft, request: WatchRolloutRequest) -> Result<Statuse
             };
             match pause {
                 Some(pause) => tokio::time::sleep(pause).await,
-                None => Err(Status::unavailable("this manager stops; ask again"))?,
+                None => Err(Status::unavailable("this manager is shutting down; try again"))?,
             }
         }
     }))

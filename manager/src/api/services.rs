@@ -1,4 +1,4 @@
-//! Services of no stack, and what operators do to single services.
+//! Control API handlers for individual services.
 
 use shoal_core::image::registry_auth;
 use shoal_core::{deploy, lookup};

@@ -1,4 +1,4 @@
-//! Stacks as files declare them.
+//! Control API handlers for deploying and removing stacks.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use tonic::Status;
 use super::error::{not_deployed, not_found, with_place};
 use super::{Api, payloads};
 
-/// What a node has to tell has come in this time.
+/// How long a deploy waits for nodes to report missing external volumes.
 const NEWS: Duration = Duration::from_secs(2);
 
 impl Api {
@@ -25,7 +25,7 @@ impl Api {
         let DeployStackRequest { spec, prune, logins } = request;
         let spec = spec.unwrap_or_default();
         let name = spec.name.clone();
-        // One that was just made on a node is heard of in a moment.
+        // A newly created volume takes a moment to be reported.
         let are_there = |store: &Store| deploy::missing_volume(store, &spec).is_none();
         let heard = self.shared.raft.store_until(are_there);
         let _ = tokio::time::timeout(NEWS, heard).await;

@@ -1,4 +1,4 @@
-//! What listings show of objects.
+//! Converts store objects to their API representations for listings.
 
 use shoal_core::lookup::{self, LookupError};
 use shoal_core::orchestrator::counts;
@@ -6,13 +6,13 @@ use shoal_core::store::{Service, Stack, Store, Task};
 use shoal_proto::v1::{self, ListTasksRequest, ServiceCounts, ServiceSummary, StackSummary};
 use shoal_proto::{NodeId, ServiceId, StackId};
 
-/// A service with its history, and the IPv6 addresses that go with its virtual ones.
+/// Converts a service, adding its revisions and IPv6 VIPs.
 pub(super) fn service(store: &Store, service: &Service) -> v1::Service {
     let revisions = store.revisions(service.id).map(|revision| (&**revision).into()).collect();
     v1::Service { revisions, ..with_second_vips(store, service.into()) }
 }
 
-/// A task with the IPv6 addresses that go with those it holds.
+/// Converts a task, adding its IPv6 addresses.
 pub(super) fn task(store: &Store, task: &Task) -> v1::Task {
     let networks = task.networks.iter().map(|held| {
         let network = store.network(held.network);
@@ -52,7 +52,7 @@ pub(super) fn stack_summary(store: &Store, stack: &Stack) -> StackSummary {
     StackSummary { stack: Some(stack.into()), services, tasks: Some(tasks) }
 }
 
-/// Which tasks a listing is about.
+/// Filter for task listings.
 pub(super) struct TaskFilter {
     stack: Option<StackId>,
     service: Option<ServiceId>,

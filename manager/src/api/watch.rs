@@ -1,4 +1,4 @@
-//! A stream of what there is and what becomes of it.
+//! The `Watch` stream: a snapshot of the existing objects, followed by changes.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -15,8 +15,8 @@ use tonic::Status;
 use super::nodes;
 use crate::raft::Raft;
 
-/// Which objects a watch is about. Services are remembered, so that the end of a task is told
-/// even when its service went with it.
+/// Selects the objects of a watch. Service IDs are remembered, so that a task's removal is reported
+/// even if its service was deleted with it.
 struct Filter {
     all: bool,
     stack: Option<StackId>,
@@ -65,8 +65,8 @@ impl Filter {
     }
 }
 
-/// None for what is the managers' own: the cluster's object holds the secrets of its tokens,
-/// payloads are asked for one by one, and single containers at their nodes.
+/// Converts an object to a watch event. Returns `None` for the cluster object, which holds token
+/// secrets, and for payloads and standalone containers, which have their own APIs.
 fn wire(store: &Store, raft: &Raft, object: &Object) -> Option<WatchEvent> {
     let event = match object {
         Object::Node(object) => Wire::Node(nodes::shown(store, &nodes::Group::of(raft), object)),
@@ -111,14 +111,14 @@ pub(super) fn stream(raft: Raft, request: WatchRequest) -> Result<Events, Lookup
                 Ok(commit) => commit,
                 Err(RecvError::Closed) => return,
                 Err(RecvError::Lagged(missed)) => Err(Status::data_loss(format!(
-                    "{missed} changes came faster than they were read; watch again"
+                    "the watch fell behind and missed {missed} changes; restart the watch"
                 )))?,
             };
             if commit.index <= first {
                 continue;
             }
             if commit.whole {
-                Err(Status::data_loss("this manager has caught up all at once; watch again"))?;
+                Err(Status::data_loss("this manager restored a snapshot and skipped changes; restart the watch"))?;
             }
             for event in commit.events.iter() {
                 let told = match event {

@@ -1,4 +1,4 @@
-//! The cluster's root: made for a new cluster, kept in the store ever after.
+//! The cluster's certificate authority. It is generated at bootstrap and then kept in the store.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -20,20 +20,21 @@ use super::{
 /// The cluster's root key and certificate.
 pub struct ClusterCa {
     issuer: Issuer<'static, KeyPair>,
-    /// The one that issues.
+    /// The issuing root.
     root: RootCa,
-    /// All to trust; the one that issues is the last.
+    /// PEM bundle of all trusted roots, with the issuing root last.
     pub(super) roots_pem: String,
     cluster: String,
 }
 
 impl ClusterCa {
-    /// Reads the root from the folder, or makes a new one for a new cluster: one whose folder is
-    /// missing or empty, with no raft data beside it.
+    /// Loads the root CA from `dir`. Generates a new root only for a new cluster, meaning that
+    /// `dir` is missing or empty and there is no Raft data next to it.
     ///
     /// # Errors
-    /// The folder can't be used; its files are no key and certificate, don't fit each other, or
-    /// are of another cluster; one of them has gone, or both have and the cluster is not new.
+    ///
+    /// Returns an error if `dir` is inaccessible, or if the key or certificate is invalid,
+    /// mismatched, from another cluster or missing from an existing cluster.
     pub fn open_or_create(dir: &Path, cluster: &str, now: SystemTime) -> Result<Self, CaError> {
         let key_path = dir.join(ROOT_KEY);
         let cert_path = dir.join(ROOT_CERT);
@@ -57,10 +58,11 @@ impl ClusterCa {
         }
     }
 
-    /// Begins a cluster with a root of the operator's own.
+    /// Initializes the CA with a root supplied by the operator.
     ///
     /// # Errors
-    /// It can't be a root, or the folder can't be used.
+    ///
+    /// Returns an error if the root is invalid or `dir` cannot be written.
     pub fn adopt(
         dir: &Path,
         root: RootCa,
@@ -80,10 +82,11 @@ impl ClusterCa {
         Self::new(root.clone(), root.cert_pem, cluster)
     }
 
-    /// A new root, for a new cluster or in the place of an old one.
+    /// Generates a self-signed root CA for a new cluster or a rotation.
     ///
     /// # Errors
-    /// The system has no randomness to give.
+    ///
+    /// Returns an error if key generation fails.
     pub fn make_root(cluster: &str, now: SystemTime) -> Result<RootCa, CaError> {
         let key = KeyPair::generate()?;
         let mut params = CertificateParams::new(Vec::new())?;
@@ -95,20 +98,22 @@ impl ClusterCa {
         Ok(RootCa { cert_pem, key_pem: key.serialize_pem() })
     }
 
-    /// A root of an operator's own, when it can be one.
+    /// Validates a root CA supplied by the operator.
     ///
     /// # Errors
-    /// It is no certificate of an authority, has expired, or the key is not its own.
+    ///
+    /// Returns an error if it is not a CA certificate, has expired or does not match its key.
     pub fn check_root(root: &RootCa, now: SystemTime) -> Result<(), CaError> {
         let key = KeyPair::from_pem(&root.key_pem)
             .map_err(|error| CaError::Root(format!("has a key that can't be read: {error}")))?;
         inspect::check_authority(&root.cert_pem, &key, now)
     }
 
-    /// That of a cluster, as the store has it.
+    /// Loads the CA from the cluster state, taking any rotation in progress into account.
     ///
     /// # Errors
-    /// There is none in it, or it can't be read.
+    ///
+    /// Returns an error if the root is missing or cannot be parsed.
     pub fn of(state: &ClusterState) -> Result<Self, CaError> {
         let root = state.root.clone().unwrap_or_default();
         let (root, roots_pem) = match (&state.next_root, state.next_root_issues) {
@@ -124,11 +129,12 @@ impl ClusterCa {
         Ok(Self { issuer, root, roots_pem, cluster: cluster.to_owned() })
     }
 
-    /// Makes a key and a certificate for a node, good from as long before `now` as after it, and from an hour
-    /// before it at least.
+    /// Generates a key and certificate for a node. The certificate expires after `validity` and is
+    /// backdated by `validity` or one hour, whichever is longer.
     ///
     /// # Errors
-    /// The system has no randomness to give.
+    ///
+    /// Returns an error if key generation fails.
     pub fn issue(
         &self,
         node: NodeId,
@@ -151,18 +157,19 @@ impl ClusterCa {
 }
 
 impl ClusterCa {
-    /// A certificate and its key, as PEM, for a server that people's programs reach by those names and addresses.
-    /// It is no node's: nobody is let into the cluster by it.
+    /// Issues a TLS server certificate for the given host names and addresses, and returns the
+    /// certificate and key as PEM. It cannot be used to authenticate as a node.
     ///
     /// # Errors
-    /// One of them is no name, or the system has no randomness to give.
+    ///
+    /// Returns an error if a name is invalid or key generation fails.
     pub fn vouch(
         &self,
         mut names: Vec<String>,
         validity: Duration,
         now: SystemTime,
     ) -> Result<(String, String), CaError> {
-        // What nodes know each other by.
+        // These names are reserved for node authentication.
         names.retain(|name| !name.ends_with(".shoal.internal"));
         let key = KeyPair::generate()?;
         let mut params = CertificateParams::new(names)?;
@@ -173,11 +180,12 @@ impl ClusterCa {
         Ok((params.signed_by(&key, &self.issuer)?.pem(), key.serialize_pem()))
     }
 
-    /// Makes a certificate for a node that has made its key itself; `request` is a PKCS #10 request
-    /// as PEM, of which nothing but the public key counts.
+    /// Issues a node certificate from a PEM-encoded PKCS #10 request. Only the request's public key
+    /// is used.
     ///
     /// # Errors
-    /// The request can't be read, or its key has not signed it.
+    ///
+    /// Returns an error if the request is malformed or its signature is invalid.
     pub fn sign(
         &self,
         request: &str,
@@ -211,25 +219,25 @@ impl ClusterCa {
         Ok(params)
     }
 
-    /// The certificate of the root that issues, as PEM: what join tokens pin.
+    /// Returns the issuing root certificate as PEM. Join tokens pin this certificate.
     #[must_use]
     pub fn root_pem(&self) -> &str {
         &self.root.cert_pem
     }
 
-    /// All roots to trust, as PEM; the one that issues is the last.
+    /// Returns all trusted roots as PEM, with the issuing root last.
     #[must_use]
     pub fn roots_pem(&self) -> &str {
         &self.roots_pem
     }
 
-    /// The root that issues, with its key.
+    /// Returns the issuing root's certificate and key.
     #[must_use]
     pub fn root(&self) -> &RootCa {
         &self.root
     }
 
-    /// The cluster's id.
+    /// Returns the cluster ID.
     #[must_use]
     pub fn cluster(&self) -> &str {
         &self.cluster
@@ -251,7 +259,8 @@ fn name(common: &str, role: Option<NodeRole>, cluster: &str) -> DistinguishedNam
 }
 
 fn set_validity(params: &mut CertificateParams, now: SystemTime, validity: Duration) {
-    // Who signs with a clock that is ahead, and is set right, shuts nobody out.
+    // Backdate the certificate so that it stays valid if the signer's clock was ahead and is later
+    // corrected.
     params.not_before = OffsetDateTime::from(now - validity.max(CLOCK_SKEW));
     params.not_after = OffsetDateTime::from(now + validity);
 }

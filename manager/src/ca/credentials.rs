@@ -1,5 +1,5 @@
-//! A node's certificate as it is now: it changes while the node runs, and connections that begin
-//! show and trust the newest.
+//! A shared handle to the node's current certificate. It is replaced at runtime, and new
+//! connections use the latest certificate and roots.
 
 use std::sync::Arc;
 
@@ -7,31 +7,31 @@ use tokio::sync::watch;
 
 use super::NodeCertificate;
 
-/// Clones share it.
+/// The node's current TLS credentials. Clones share the same state.
 #[derive(Clone)]
 pub struct Credentials {
     current: Arc<watch::Sender<NodeCertificate>>,
 }
 
 impl Credentials {
-    /// Begins with that one.
+    /// Creates a handle with an initial certificate.
     #[must_use]
     pub fn new(certificate: NodeCertificate) -> Self {
         Self { current: Arc::new(watch::channel(certificate).0) }
     }
 
-    /// The newest.
+    /// Returns the current certificate.
     #[must_use]
     pub fn current(&self) -> NodeCertificate {
         self.current.borrow().clone()
     }
 
-    /// There is a newer one.
+    /// Replaces the certificate and notifies watchers.
     pub fn replace(&self, certificate: NodeCertificate) {
         self.current.send_replace(certificate);
     }
 
-    /// Tells of each new one.
+    /// Subscribes to certificate changes.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<NodeCertificate> {
         self.current.subscribe()

@@ -1,4 +1,4 @@
-//! A node's own certificate: what it shows to others, where it is kept, when it is renewed.
+//! A node's own certificate: TLS configuration, on-disk storage and renewal timing.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,58 +21,61 @@ use super::{CLOCK_SKEW, CaError, MANAGER_NAME};
 use crate::keys::{is_sealed, open_line, seal_line};
 use crate::raft::DataKey;
 
-/// Key, certificate and root in one file, so that a crash can't leave halves that don't fit.
+/// File that holds the key, certificate and roots together, so that a crash cannot leave them
+/// mismatched.
 const FILE: &str = "node.pem";
-/// What a sealed key is bound to.
+/// Associated data for the encrypted private key.
 const PLACE: &[u8] = b"node key";
-/// A certificate is renewed in this part of its life.
+/// Fraction of a certificate's lifetime in which it is renewed.
 const RENEWAL: std::ops::Range<f64> = 0.5..0.8;
 
-/// A node's key and certificate with the root that vouches for it.
+/// A node's private key, certificate and trusted roots.
 #[derive(Clone)]
 pub struct NodeCertificate {
     pub(super) cert_pem: String,
     pub(super) key_pem: String,
-    /// All roots to trust; the certificate is of the last.
+    /// PEM bundle of all trusted roots. The last root signed the certificate.
     pub(super) roots_pem: String,
     pub(super) identity: NodeIdentity,
     pub(super) issued_at: SystemTime,
     pub(super) expires_at: SystemTime,
 }
 
-/// What a host needs to dial a manager of the cluster with that root before it has a certificate.
+/// Returns the TLS configuration for connecting to a manager before this host has a certificate.
 #[must_use]
 pub fn manager_client(root_pem: &str) -> ClientTlsConfig {
     ClientTlsConfig::new().ca_certificate(Certificate::from_pem(root_pem)).domain_name(MANAGER_NAME)
 }
 
-/// A key that a node has made for a certificate that it asks for.
+/// A newly generated node key and its certificate signing request.
 pub struct NodeKey {
     key: KeyPair,
     request_pem: String,
 }
 
 impl NodeKey {
-    /// Makes one.
+    /// Generates a key and a certificate signing request.
     ///
     /// # Errors
-    /// The system has no randomness to give.
+    ///
+    /// Returns an error if key generation fails.
     pub fn generate() -> Result<Self, CaError> {
         let key = KeyPair::generate()?;
         let request_pem = CertificateParams::new(Vec::new())?.serialize_request(&key)?.pem()?;
         Ok(Self { key, request_pem })
     }
 
-    /// The request for a certificate, PKCS #10 as PEM.
+    /// Returns the PEM-encoded PKCS #10 request.
     #[must_use]
     pub fn request_pem(&self) -> &str {
         &self.request_pem
     }
 
-    /// The node's certificate, from what a manager has answered.
+    /// Combines the key with the certificate issued by a manager.
     ///
     /// # Errors
-    /// The certificate is not of this key, or not of the cluster that the manager names.
+    ///
+    /// Returns an error if the certificate does not match the key or `cluster`.
     pub fn certified(
         self,
         cert_pem: &str,
@@ -94,10 +97,12 @@ impl NodeKey {
 }
 
 impl NodeCertificate {
-    /// What a manager's server needs: it shows this certificate, and takes one of the cluster.
+    /// Builds a TLS server configuration that presents this certificate and verifies client
+    /// certificates against the cluster's roots.
     ///
     /// # Errors
-    /// The roots or the key can't be used.
+    ///
+    /// Returns an error if the certificate, key or roots are invalid.
     pub fn server_config(&self) -> Result<ServerConfig, CaError> {
         let tls = |error: String| CaError::Tls(error);
         let chain = CertificateDer::pem_slice_iter(self.cert_pem.as_bytes());
@@ -119,12 +124,12 @@ impl NodeCertificate {
             let root = root.map_err(|error| tls(error.to_string()))?;
             roots.add(root).map_err(|error| tls(error.to_string()))?;
         }
-        // A host that joins has none yet. Every service but that for joining asks for one.
+        // A joining host has no certificate yet. Every service except joining requires one.
         let verifier = WebPkiClientVerifier::builder(Arc::new(roots)).allow_unauthenticated();
         verifier.build().map_err(|error| tls(error.to_string()))
     }
 
-    /// Whether who shows these certificates, his own first, would be let in now.
+    /// Returns whether a client certificate chain, leaf first, would be accepted now.
     #[must_use]
     pub fn lets_in(&self, shown: &[CertificateDer<'_>]) -> bool {
         let (Some((own, rest)), Ok(verifier)) = (shown.split_first(), self.verifier()) else {
@@ -133,7 +138,7 @@ impl NodeCertificate {
         verifier.verify_client_cert(own, rest, UnixTime::now()).is_ok()
     }
 
-    /// What a node needs to dial a manager.
+    /// Returns the mutual TLS configuration for connecting to a manager.
     #[must_use]
     pub fn client_config(&self) -> ClientTlsConfig {
         ClientTlsConfig::new()
@@ -142,33 +147,33 @@ impl NodeCertificate {
             .domain_name(MANAGER_NAME)
     }
 
-    /// All roots that it trusts, as PEM.
+    /// Returns all trusted roots as PEM.
     #[must_use]
     pub fn roots_pem(&self) -> &str {
         &self.roots_pem
     }
 
-    /// Digests of the roots that it trusts, as [`ca_digests`] gives them.
+    /// Returns the digests of the trusted roots; see [`ca_digests`].
     #[must_use]
     pub fn trusted_roots(&self) -> Vec<String> {
         ca_digests(&self.roots_pem)
     }
 
-    /// Whom it names.
+    /// Returns the identity in the certificate.
     #[must_use]
     pub fn identity(&self) -> &NodeIdentity {
         &self.identity
     }
 
-    /// Whether others accept it, by this clock.
+    /// Returns whether the certificate is within its validity period at `now`.
     #[must_use]
     pub fn is_good(&self, now: SystemTime) -> bool {
         let life = self.expires_at.duration_since(self.issued_at).unwrap_or_default();
         self.issued_at - life.max(CLOCK_SKEW) <= now && now < self.expires_at
     }
 
-    /// How long it is until the next one is to be asked for; `jitter` as for [`Self::renew_at`]. At once also when
-    /// this one is of a clock that was ahead: it would be renewed so much later.
+    /// Returns the time until renewal; see [`Self::renew_at`] for `jitter`. Returns zero if the
+    /// certificate was issued by a clock that was ahead, which would otherwise delay its renewal.
     #[must_use]
     pub fn renew_in(&self, jitter: u32, now: SystemTime) -> Duration {
         match self.issued_at > now + CLOCK_SKEW {
@@ -177,14 +182,14 @@ impl NodeCertificate {
         }
     }
 
-    /// From then on nobody accepts it.
+    /// Returns the expiry time.
     #[must_use]
     pub fn expires_at(&self) -> SystemTime {
         self.expires_at
     }
 
-    /// When to ask for the next one: after 50 to 80 % of its life. `jitter` says where between,
-    /// from 0 to `u32::MAX`, so that nodes that joined together don't ask together.
+    /// Returns the renewal time, at 50 to 80% of the certificate's lifetime. `jitter`, from 0 to
+    /// `u32::MAX`, selects the point in that range so that nodes do not all renew at once.
     #[must_use]
     pub fn renew_at(&self, jitter: u32) -> SystemTime {
         let place = f64::from(jitter) / f64::from(u32::MAX);
@@ -193,11 +198,12 @@ impl NodeCertificate {
         self.issued_at + life.mul_f64(share)
     }
 
-    /// Writes it to the folder, in place of an older one; its key is encrypted with a manager's data
-    /// key.
+    /// Writes the certificate to `dir`, replacing any previous certificate. The private key is
+    /// encrypted if `data_key` is given.
     ///
     /// # Errors
-    /// The folder can't be used.
+    ///
+    /// Returns an error if the file cannot be written.
     pub fn store(&self, dir: &Path, data_key: Option<&DataKey>) -> Result<(), CaError> {
         let key = match data_key {
             None => self.key_pem.clone(),
@@ -208,12 +214,13 @@ impl NodeCertificate {
         Ok(atomic::write(&dir.join(FILE), text)?)
     }
 
-    /// Reads what [`Self::store`] has written; none in a folder without it. One that has expired
-    /// is read all the same, for the caller to renew.
+    /// Loads the certificate written by [`Self::store`], or returns `None` if there is none. An
+    /// expired certificate is still returned so that the caller can renew it.
     ///
     /// # Errors
-    /// The file can't be read, its key and certificate don't fit, it is of another cluster, or is
-    /// encrypted with another data key.
+    ///
+    /// Returns an error if the file is unreadable, its key and certificate do not match, it belongs
+    /// to another cluster, or it cannot be decrypted with `data_key`.
     pub fn load(
         dir: &Path,
         cluster: &str,
@@ -248,7 +255,7 @@ impl NodeCertificate {
     }
 }
 
-/// Key, certificate and roots: PEM blocks, one after the other.
+/// Splits concatenated PEM blocks into the key, the certificate and the roots.
 fn blocks(text: &str) -> Option<[&str; 3]> {
     let begins: Vec<usize> = text.match_indices("-----BEGIN ").map(|(at, _)| at).collect();
     let [key, cert, roots, ..] = begins[..] else { return None };

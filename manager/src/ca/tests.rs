@@ -24,7 +24,7 @@ const CLUSTER: &str = "one";
 const DAY: Duration = Duration::from_secs(86_400);
 const NODE: NodeId = NodeId::from_bits(7);
 
-/// A manager's data folder; it goes with the value.
+/// A temporary manager data directory that is removed on drop.
 struct Scratch(PathBuf);
 
 impl Scratch {
@@ -43,7 +43,7 @@ impl Scratch {
     }
 
     fn refusal(&self) -> CaError {
-        self.open().err().expect("the folder is refused")
+        self.open().err().expect("opening the CA should fail")
     }
 }
 
@@ -65,9 +65,9 @@ fn der(pem: &str) -> Pem {
     parse_x509_pem(pem.as_bytes()).unwrap().1
 }
 
-/// Whether a request gets through: both ends accept each other.
+/// Returns whether a mutual TLS request from `client` to `server` succeeds.
 async fn reaches(server: &NodeCertificate, client: &NodeCertificate) -> bool {
-    // Fails when another test was first.
+    // Fails harmlessly if another test already installed the provider.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -88,9 +88,9 @@ async fn reaches(server: &NodeCertificate, client: &NodeCertificate) -> bool {
     };
     let answer = tokio::time::timeout(Duration::from_secs(10), request).await;
     serving.abort();
-    // The server has no service: that it says so is the proof.
+    // The server has no services, so `Unimplemented` proves that the handshake succeeded.
     answer
-        .expect("an answer or a refusal")
+        .expect("the request should not time out")
         .is_some_and(|status| status.code() == Code::Unimplemented)
 }
 
@@ -110,7 +110,7 @@ async fn another_root_is_refused_by_both_ends() {
     let (ours, theirs) = (ours.open().unwrap(), theirs.open().unwrap());
     let mut stranger = manager(&theirs);
     assert!(!reaches(&manager(&ours), &stranger).await);
-    // Even when it trusts our root: the server does not trust its own.
+    // Even if the foreign node trusts our root, we do not trust its root.
     stranger.roots_pem = manager(&ours).roots_pem;
     assert!(!reaches(&manager(&ours), &stranger).await);
     assert!(!reaches(&stranger, &manager(&ours)).await);
@@ -125,14 +125,14 @@ async fn expired_certificates_are_refused_by_both_ends() {
 }
 
 #[test]
-fn the_root_stays_the_same() {
+fn reopening_keeps_root() {
     let scratch = Scratch::new();
     let first = scratch.open().unwrap().roots_pem;
     assert_eq!(scratch.open().unwrap().roots_pem, first);
 }
 
 #[test]
-fn half_a_root_is_an_error_and_not_a_new_root() {
+fn missing_root_file_is_not_regenerated() {
     for (gone, left) in [(ROOT_KEY, ROOT_CERT), (ROOT_CERT, ROOT_KEY)] {
         let scratch = Scratch::new();
         scratch.open().unwrap();
@@ -164,7 +164,7 @@ fn a_cluster_with_data_gets_no_new_root() {
 }
 
 #[test]
-fn a_root_interrupted_while_it_was_made_is_made_again() {
+fn interrupted_root_creation_is_retried() {
     let scratch = Scratch::new();
     fs::create_dir(scratch.0.join("ca.partial")).unwrap();
     fs::write(scratch.0.join("ca.partial").join(ROOT_CERT), "half").unwrap();
@@ -194,7 +194,7 @@ fn a_root_of_another_cluster_is_an_error() {
 }
 
 #[test]
-fn files_are_for_their_owner_alone() {
+fn files_have_owner_only_permissions() {
     let scratch = Scratch::new();
     manager(&scratch.open().unwrap()).store(&scratch.ca(), None).unwrap();
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
@@ -205,7 +205,7 @@ fn files_are_for_their_owner_alone() {
 }
 
 #[tokio::test]
-async fn a_stored_certificate_serves_like_the_issued_one() {
+async fn stored_certificate_round_trips() {
     let scratch = Scratch::new();
     let ca = scratch.open().unwrap();
     assert!(NodeCertificate::load(&scratch.ca(), CLUSTER, None).unwrap().is_none());
@@ -222,7 +222,7 @@ async fn a_stored_certificate_serves_like_the_issued_one() {
 }
 
 #[test]
-fn a_stored_certificate_must_fit_its_key_and_its_cluster() {
+fn stored_certificate_must_match_key_and_cluster() {
     let scratch = Scratch::new();
     let ca = scratch.open().unwrap();
     let mut certificate = manager(&ca);
@@ -251,7 +251,7 @@ fn a_certificate_is_renewed_after_half_to_four_fifths_of_its_life() {
 }
 
 #[tokio::test]
-async fn a_certificate_of_a_clock_that_was_ahead_is_accepted_and_renewed_at_once() {
+async fn certificate_from_fast_clock_is_accepted_and_renewed_immediately() {
     let scratch = Scratch::new();
     let ca = scratch.open().unwrap();
     let now = SystemTime::now();
@@ -265,7 +265,7 @@ async fn a_certificate_of_a_clock_that_was_ahead_is_accepted_and_renewed_at_once
         (&loaded, true, true),
         (&issue(100 * DAY), false, true),
         (&issue(Duration::ZERO), true, false),
-        // Clocks may differ by so much.
+        // This is within the tolerated clock skew.
         (&issue(CLOCK_SKEW / 2), true, false),
     ] {
         let is = (certificate.is_good(now), certificate.renew_in(0, now).is_zero());
@@ -294,7 +294,7 @@ fn a_certificate_names_its_node_in_subject_and_dns_names() {
     assert_eq!(names, [MANAGER_NAME, node_name(NODE).as_str()]);
 }
 
-/// The cluster's object in each step of a rotation from one root to another.
+/// Returns the cluster state at each phase of a root CA rotation.
 fn rotation() -> [ClusterState; 3] {
     let root = || Some(ClusterCa::make_root(CLUSTER, SystemTime::now()).unwrap());
     let before = ClusterState { id: CLUSTER.to_owned(), root: root(), ..Default::default() };
@@ -307,19 +307,19 @@ fn rotation() -> [ClusterState; 3] {
 }
 
 #[tokio::test]
-async fn while_the_root_is_replaced_nodes_of_neighbouring_steps_accept_each_other() {
+async fn adjacent_rotation_phases_accept_each_other() {
     let certificates = rotation().map(|state| manager(&ClusterCa::of(&state).unwrap()));
     let [trusted, issues, after] = &certificates;
     for (a, b) in [(trusted, issues), (issues, after), (trusted, trusted), (after, after)] {
         assert!(reaches(a, b).await && reaches(b, a).await);
     }
-    assert!(!reaches(after, trusted).await, "the old root is worth nothing at the end");
+    assert!(!reaches(after, trusted).await, "the old root must be untrusted after the rotation");
     let token = JoinToken::new(ClusterCa::of(&rotation()[0]).unwrap().root_pem(), "abc").unwrap();
     assert!(token.root(&after.roots_pem).is_err());
 }
 
 #[test]
-fn a_token_trusts_its_own_root_and_none_beside_it() {
+fn token_trusts_only_pinned_root() {
     let root = || ClusterCa::make_root(CLUSTER, SystemTime::now()).unwrap().cert_pem;
     let (own, impostors) = (root(), root());
     let token = JoinToken::new(&own, "abc").unwrap();
@@ -329,7 +329,7 @@ fn a_token_trusts_its_own_root_and_none_beside_it() {
 }
 
 #[test]
-fn a_root_of_an_operators_own_has_to_be_an_authority_of_its_key() {
+fn custom_root_must_be_unexpired_ca_with_matching_key() {
     let now = SystemTime::now();
     let good = ClusterCa::make_root(CLUSTER, now).unwrap();
     ClusterCa::check_root(&good, now).unwrap();

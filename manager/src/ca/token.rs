@@ -1,6 +1,5 @@
-//! Join tokens: what a host is given to become a node. A token pins the cluster's root by its digest,
-//! so that the host can tell the cluster from one who only claims to be it, and holds the secret that
-//! the cluster knows the host by.
+//! Join tokens. A token contains the digest of the root CA, with which a joining host authenticates
+//! the cluster, and a secret, with which the cluster authenticates the host.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,7 +11,7 @@ use x509_parser::pem::{Pem, parse_x509_pem};
 
 const PREFIX: &str = "SHOAL-1-";
 
-/// A token: `SHOAL-1-DIGEST-SECRET`.
+/// A join token of the form `SHOAL-1-DIGEST-SECRET`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
     /// SHA-256 of the root certificate's DER, in hexadecimal.
@@ -20,51 +19,55 @@ pub struct JoinToken {
     secret: String,
 }
 
-/// A text that is no token, or a root that is not the token's.
+/// Error returned for a malformed token or a root CA that does not match the token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// Of another form.
+    /// The token is malformed.
     #[error(
-        "that is no join token: one begins with {PREFIX}; get it with \"ctl cluster join-token\" on a manager"
+        "invalid join token: expected a token starting with {PREFIX}; get it with \"ctl cluster \
+         join-token\" on a manager"
     )]
     Form,
-    /// A PEM that holds no certificate.
+    /// The root PEM contains no certificate.
     #[error("the cluster's root certificate can't be read: {0}")]
     Root(String),
-    /// Of another cluster, or somebody is in between.
+    /// The root does not match the token: the server is another cluster or a man in the middle.
     #[error(
-        "whoever answers at that address is not the cluster that the token is of: its root \
-         certificate is another; check the address and the token"
+        "the server's root certificate does not match the join token; check the address and the \
+         token"
     )]
     OtherRoot,
 }
 
 impl JoinToken {
-    /// The token of a cluster with that root.
+    /// Creates a token that pins `root_pem`.
     ///
     /// # Errors
-    /// The root can't be read.
+    ///
+    /// Returns an error if the root cannot be parsed.
     pub fn new(root_pem: &str, secret: &str) -> Result<Self, TokenError> {
         Ok(Self { digest: digest(root_pem)?, secret: secret.to_owned() })
     }
 
-    /// The part that the cluster knows the host by.
+    /// Returns the secret that authenticates a joining host.
     #[must_use]
     pub fn secret(&self) -> &str {
         &self.secret
     }
 
-    /// The root that the token pins, out of these, as PEM. Nothing else of them is to be trusted: anybody can have that one
-    /// from the cluster, and put his own beside it.
+    /// Extracts the pinned root from an untrusted PEM bundle. No other certificate in the bundle
+    /// may be trusted, because an attacker could add a root next to the genuine one.
     ///
     /// # Errors
-    /// It is not among them, or they can't be read.
+    ///
+    /// Returns an error if the bundle cannot be parsed or lacks the pinned root.
     pub fn root(&self, roots_pem: &str) -> Result<String, TokenError> {
-        // The first tells what is wrong with it.
+        // Parse the first block to get a useful error for malformed input.
         digest(roots_pem)?;
         let mut roots = Pem::iter_from_buffer(roots_pem.as_bytes()).filter_map(Result::ok);
         let pinned = roots.find(|root| hex_digest(&root.contents) == self.digest);
-        // Written anew: another reader might find more in the text than this one has.
+        // Re-encode the certificate, because another PEM parser might find additional blocks in the
+        // original text.
         let text = BASE64.encode(pinned.ok_or(TokenError::OtherRoot)?.contents);
         Ok(format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n"))
     }
@@ -76,8 +79,8 @@ fn digest(root_pem: &str) -> Result<String, TokenError> {
     Ok(hex_digest(&block.contents))
 }
 
-/// Digests of the certificates in a bundle, in its order: SHA-256 of the DER, in hexadecimal. What
-/// can't be read is left out.
+/// Returns the hex SHA-256 digest of each certificate's DER in a PEM bundle, in order. Unparsable
+/// blocks are skipped.
 #[must_use]
 pub fn ca_digests(roots_pem: &str) -> Vec<String> {
     let roots = Pem::iter_from_buffer(roots_pem.as_bytes());
@@ -88,7 +91,7 @@ fn hex_digest(der: &[u8]) -> String {
     Sha256::digest(der).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Secrets are compared in a time that does not tell how much of one was right.
+/// Compares two secrets in constant time.
 #[must_use]
 pub(crate) fn is_same_secret(a: &str, b: &str) -> bool {
     let differing = a.bytes().zip(b.bytes()).fold(0, |sum, (a, b)| sum | (a ^ b));
@@ -128,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_read_as_it_is_written_and_nothing_else_is() {
+    fn token_round_trips_and_rejects_malformed_input() {
         let text = format!("{PREFIX}{}-abc123", "0a".repeat(32));
         assert_eq!(text.parse::<JoinToken>().unwrap().to_string(), text);
         let short = format!("{PREFIX}0a-abc123");
@@ -141,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_the_same_or_not() {
+    fn compares_secrets() {
         assert!(is_same_secret("abc", "abc"));
         for (a, b) in [("abc", "abd"), ("abc", "ab"), ("", "a")] {
             assert!(!is_same_secret(a, b));

@@ -1,5 +1,5 @@
-//! Follows the commits for all sessions at once: one catalog of what nodes are told, and a word to the sessions
-//! of those that a commit has something new for.
+//! Follows commits on behalf of all sessions: maintains one shared catalog and wakes the sessions
+//! that each commit affects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,17 +14,17 @@ use tokio::sync::{Notify, watch};
 use super::node_membership;
 use crate::raft::Published;
 
-/// What sessions are made of.
+/// The shared state from which sessions build their messages.
 #[derive(Default)]
 pub(super) struct Feed {
     state: Mutex<State>,
-    /// Whoever waits for a commit, or for other nodes to know one, is to look again.
+    /// Signals a new commit or progress in node acknowledgments.
     moved: watch::Sender<()>,
 }
 
 #[derive(Default)]
 struct State {
-    /// Of the same commit.
+    /// Always at the same commit as `catalog`.
     store: Store,
     catalog: Catalog,
     in_force: InForce,
@@ -34,11 +34,11 @@ struct State {
 struct Listener {
     session: u64,
     wake: Arc<Notify>,
-    /// What the cluster makes of the node may have changed.
+    /// Whether the node's membership information may have changed.
     standing: bool,
 }
 
-/// What there is to tell.
+/// A consistent snapshot for building a session's next message.
 pub(super) struct News {
     pub(super) store: Store,
     pub(super) catalog: Catalog,
@@ -46,7 +46,7 @@ pub(super) struct News {
 }
 
 impl Feed {
-    /// Ends with raft.
+    /// Spawns the task that follows commits. It exits when Raft stops.
     pub(super) fn start(raft: Published) -> Arc<Self> {
         let feed = Arc::new(Self::default());
         tokio::spawn(follow(raft, Arc::clone(&feed)));
@@ -82,7 +82,7 @@ impl Feed {
         self.moved.send_replace(());
     }
 
-    /// Begins with a node's session, as soon as that commit is known here.
+    /// Waits until the feed has reached `version`, then registers a session for `node`.
     pub(super) async fn begin(&self, node: NodeId, version: u64) -> Listening<'_> {
         let mut moved = self.moved.subscribe();
         while self.version() < version && moved.changed().await.is_ok() {}
@@ -93,12 +93,12 @@ impl Feed {
         Listening { feed: self, node, session, wake }
     }
 
-    /// The agent says that what it was told up to that message is in force.
+    /// Records that the agent has applied all messages up to `sequence`.
     pub(super) fn acknowledged(&self, node: NodeId, sequence: u64) {
         self.change(|in_force| in_force.acknowledged(node, sequence));
     }
 
-    /// Wakes who waits for other nodes, when it may matter.
+    /// Updates the acknowledgment state and wakes waiters if the slowest nodes changed.
     fn change(&self, change: impl FnOnce(&mut InForce)) {
         let mut state = self.lock();
         let last = state.in_force.last();
@@ -111,7 +111,7 @@ impl Feed {
     }
 }
 
-/// A session that hears of what is new for its node, until dropped.
+/// A session's subscription to the feed. Unsubscribes on drop.
 pub(super) struct Listening<'a> {
     feed: &'a Feed,
     node: NodeId,
@@ -131,7 +131,7 @@ impl Drop for Listening<'_> {
 }
 
 impl Listening<'_> {
-    /// Until there may be something to tell, or what `session` holds back need not be any more.
+    /// Waits until the node's assignments may have changed or a withheld shutdown can be sent.
     pub(super) async fn woken(&self, session: &Session) {
         if session.held_until().is_none() {
             return self.wake.notified().await;
@@ -146,7 +146,7 @@ impl Listening<'_> {
         }
     }
 
-    /// What a message is to be made of. [`Self::sent`] says what has come of it.
+    /// Returns the snapshot for the next message. The caller must then call [`Self::sent`].
     pub(super) fn news(&self) -> News {
         let mut state = self.feed.lock();
         state.in_force.make(self.node, self.session);
@@ -156,12 +156,12 @@ impl Listening<'_> {
         News { store: state.store.clone(), catalog: state.catalog.clone(), standing }
     }
 
-    /// It is on its way, under that number; or there was nothing to say.
+    /// Records that the message was sent with `sequence`, or that it was empty (`None`).
     pub(super) fn sent(&self, sequence: Option<u64>) {
         self.feed.change(|in_force| in_force.sent(self.node, self.session, sequence));
     }
 
-    /// Whether all other nodes go by what that commit has changed.
+    /// Returns whether all other nodes have applied commit `version`.
     pub(super) fn others_know(&self, version: u64) -> bool {
         self.feed.lock().in_force.others_know(version, self.node)
     }

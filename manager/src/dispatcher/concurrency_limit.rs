@@ -1,5 +1,5 @@
-//! So many calls of a kind of one node are read and answered at a time, however many connections it has. A request is in memory
-//! before anybody knows what it costs, and one that never ends stays there.
+//! Limits concurrent calls per node and RPC, across all of the node's connections. A request is
+//! buffered before its cost is known, so unfinished requests could otherwise exhaust memory.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -16,31 +16,32 @@ use tower::Service;
 
 use crate::throttle::Throttle;
 
-/// Further ones wait, unread.
+/// Maximum number of concurrent calls. Further calls wait without being read.
 const AT_ONCE: usize = 16;
-/// Of the call that is answered at its end, one for each reader of logs: as many as one connection can have.
+/// Path and concurrency limit of PublishLogs, which has one long-lived call per log reader. Matches
+/// the per-connection stream limit.
 const LOGS: (&str, usize) = ("/PublishLogs", 200);
 /// What a kilobyte costs ([`shoal_core::dispatch::rate_limit`]), whatever is in it: 5 MB a second, and 50 MB of logs.
 const KILOBYTE: Duration = Duration::from_micros(200);
 const KILOBYTE_OF_LOGS: Duration = Duration::from_micros(20);
 
-/// A node, and the path of what it calls.
+/// A node and the RPC path that it calls.
 type Caller = (Option<NodeId>, String);
 
-/// What a message of the call at that path may have.
+/// Returns the decode limits for the RPC at `path`.
 fn parts_of(path: &str) -> Parts {
     let limit = Method::lookup(path).ok().and_then(|method| method.field_limit);
     let (most, depth) = limit.unwrap_or((2000, 6));
     Parts { longest: decode::LONGEST, most, depth }
 }
 
-/// A service whose requests have their node's id among their extensions.
+/// Middleware that applies the limits. It takes the node ID from the request extensions.
 #[derive(Clone)]
 pub(crate) struct Bounded<S> {
     inner: S,
     calls: Turns<Caller>,
     bytes: Turns<Caller>,
-    /// By node, and whether they are of logs.
+    /// Bandwidth limits, keyed by node and by whether the traffic is logs.
     reading: Arc<Throttle<(Option<NodeId>, bool)>>,
 }
 
@@ -53,7 +54,7 @@ impl<S> Bounded<S> {
         let reading = Arc::clone(&self.reading);
         Box::new(move |bytes| match is_of_logs {
             true => reading.spend((node, true), KILOBYTE_OF_LOGS * (1 + bytes / 1024)),
-            // Calls and sessions have a cost of their own for the short ones.
+            // Small messages are covered by the per-call and per-session costs.
             false if bytes < 1024 => Duration::ZERO,
             false => reading.spend((node, false), KILOBYTE * (bytes / 1024)),
         })
@@ -105,9 +106,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_that_are_not_read_count_too() {
+    fn unread_responses_count_toward_limit() {
         let mut service = Bounded::new(tower::service_fn(async |_: http::Request<Body>| {
-            Ok::<_, ()>(http::Response::new(Body::new("all that a node is to know".to_owned())))
+            Ok::<_, ()>(http::Response::new(Body::new("assignments".to_owned())))
         }));
         let mut call = || service.call(http::Request::new(Body::empty())).now_or_never();
         let mut unread: Vec<_> = (0..2 * AT_ONCE).filter_map(|_| call()).collect();
@@ -117,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_cost_whatever_they_say() {
+    fn bandwidth_is_limited_per_node() {
         let service = Bounded::new(());
         let [greedy, honest] =
             [1, 2].map(|node| service.pace(Some(NodeId::from_bits(node)), false));
@@ -126,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_that_never_end_hold_up_their_like_alone() {
+    fn stuck_calls_block_only_same_node_and_rpc() {
         let begun = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&begun);
         let mut service = Bounded::new(tower::service_fn(move |_: http::Request<Body>| {

@@ -1,4 +1,4 @@
-//! Who has which images: what nodes say of it, and what they are told.
+//! Handles nodes' image reports and their queries about image locations.
 
 use std::time::SystemTime;
 
@@ -17,28 +17,28 @@ use super::{CHANGE, Dispatcher};
 use crate::join::missing;
 use crate::random;
 
-/// Nodes that one says to be of no use.
+/// Maximum number of sources that one request may exclude.
 const MOST_AVOIDED: usize = 64;
-/// Entries of the history that one request makes.
+/// Maximum number of history entries that one request may create.
 const MOST_TOLD: usize = 1000;
 
 fn key(digest: &str) -> Result<ContentKey, Status> {
-    ContentKey::of(digest).ok_or_else(|| Status::invalid_argument("that is no digest"))
+    ContentKey::of(digest).ok_or_else(|| Status::invalid_argument("invalid digest"))
 }
 
 impl Dispatcher {
-    /// A node has other images than it had.
+    /// Applies a node's report of added and removed images.
     pub(super) fn note_images(&self, node: NodeId, told: Told, report: &ImageReport) {
         let [added, removed] = [&report.added, &report.removed];
         let (added, removed) = (ContentKey::unpack(added), ContentKey::unpack(removed));
         self.holders().note(node, told, added, removed);
     }
 
-    /// Nodes tell the leader alone what they have.
+    /// Fails unless this manager is the leader, which alone tracks image locations.
     fn check_leads(&self) -> Result<(), Status> {
         match self.shared.raft.is_leader() {
             true => Ok(()),
-            false => Err(Status::unavailable("this manager does not lead")),
+            false => Err(Status::unavailable("this manager is not the leader")),
         }
     }
 
@@ -89,7 +89,7 @@ impl Dispatcher {
         Ok(CheckImagesResponse { needed: request.images.iter().map(is_needed).collect() })
     }
 
-    /// People read in the history what is gone from a node.
+    /// Records a node's removed images in the event history.
     pub(super) async fn tell_removed(
         &self,
         id: NodeId,
@@ -100,7 +100,8 @@ impl Dispatcher {
         let time = timestamp(SystemTime::now());
         let entries = request.images.iter().flat_map(|image| removed_image(node, image, time));
         let entries: Vec<_> = entries.take(MOST_TOLD).collect();
-        // By what the log gets: a few bytes of a request can be an entry.
+        // Charge for the bytes written to the log, since a small request can expand into many
+        // entries.
         let bytes = entries.iter().map(prost::Message::encoded_len).sum();
         self.shared.calls.admit(id, CHANGE + of_log(bytes)).await?;
         self.change(|_, _, changes| {

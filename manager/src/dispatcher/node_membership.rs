@@ -1,4 +1,4 @@
-//! What the cluster makes of a node, as its agent is told.
+//! Builds the membership information that is sent to each agent.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use shoal_proto::v1::{NodeRole, Standing};
 
 use crate::ca::{ClusterCa, ca_digests};
 
-/// None when the cluster does not have the node any more.
+/// Returns the node's membership information, or `None` if it was removed from the cluster.
 pub(super) fn of(store: &Store, node: NodeId) -> Option<Standing> {
     let node = store.node(node)?;
     let managers = store.nodes().filter(|node| is_manager(node));
@@ -35,7 +35,7 @@ pub(super) fn of(store: &Store, node: NodeId) -> Option<Standing> {
     })
 }
 
-/// The nodes whose standing may have changed.
+/// Returns the nodes whose membership information may be changed by `events`.
 pub(super) fn touched_by(events: &[Event]) -> Audience {
     let mut touched = Audience::default();
     for event in events {
@@ -50,7 +50,7 @@ pub(super) fn touched_by(events: &[Event]) -> Audience {
         });
         if old.map(part) != new.map(part) {
             let nodes = || old.into_iter().chain(new);
-            // All are told where the managers are.
+            // Every node receives the manager addresses.
             touched.everyone |= nodes().any(|node| is_manager(node));
             touched.nodes.extend(nodes().map(|node| node.id));
         }
@@ -58,7 +58,7 @@ pub(super) fn touched_by(events: &[Event]) -> Audience {
     touched
 }
 
-/// What a standing is made of.
+/// Returns the node fields that membership information depends on.
 fn part(node: &Arc<Node>) -> (NodeRole, Option<NonZeroU64>, &str) {
     (node.spec.role(), node.raft_id, &node.status.address)
 }
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_hear_of_managers_that_move_and_not_of_what_those_say_of_themselves() {
+    fn only_role_and_address_changes_update_membership() {
         let node = |role: NodeRole, raft_id| {
             let spec = NodeSpec { role: role.into(), ..NodeSpec::default() };
             joined(NodeId::from_bits(1), spec, NonZeroU64::new(raft_id), "192.0.2.1:2377")

@@ -1,5 +1,5 @@
-//! What nodes say in all sessions, on its way into the store: what comes while one entry of the log commits is the
-//! next one, as far as each node's turn has come.
+//! Commits the reports of all sessions in batches. Reports that arrive while one Raft entry commits
+//! form the next entry, subject to per-node rate limits.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::raft::{ProposeError, Raft};
 
 const RETRY: Duration = Duration::from_millis(500);
 
-/// What waits. When it is dropped, nothing more is written.
+/// Handle to the report queue. Dropping it stops the writer task.
 pub(super) struct Writer {
     waiting: Arc<Mutex<Reports>>,
     news: watch::Sender<()>,
@@ -27,7 +27,7 @@ impl Writer {
         Self { waiting, news }
     }
 
-    /// Takes in what a node says.
+    /// Updates the queue and wakes the writer task.
     pub(super) fn note(&self, note: impl FnOnce(&mut Reports)) {
         note(&mut lock(&self.waiting));
         self.news.send_replace(());
@@ -46,7 +46,7 @@ async fn write(raft: Raft, waiting: Arc<Mutex<Reports>>, mut news: watch::Receiv
             (waiting.take(&raft.store(), origin.elapsed()), waiting.next_turn())
         };
         for (node, error) in batch.refused {
-            tracing::warn!(node.id = %node, %error, "can't note what it has");
+            tracing::warn!(node.id = %node, %error, "cannot record the node's inventory");
         }
         if !batch.changes.is_empty() {
             commit(&raft, batch.changes).await;
@@ -66,11 +66,11 @@ async fn commit(raft: &Raft, changes: Vec<Change>) {
         match raft.propose(part.clone()).await {
             Ok(_) => {}
             Err(ProposeError::Storage(error)) => {
-                tracing::warn!(error, "statuses wait for the disk");
+                tracing::warn!(error, "cannot write task statuses to disk; retrying");
                 tokio::time::sleep(RETRY).await;
                 parts.push(part);
             }
-            // A leadership that is being handed over may stay here.
+            // A leadership transfer in progress may still fail.
             Err(ProposeError::NotLeader { .. }) if raft.is_leader() => {
                 tokio::time::sleep(RETRY).await;
                 parts.push(part);
@@ -80,9 +80,10 @@ async fn commit(raft: &Raft, changes: Vec<Change>) {
                 parts.extend([rest, part]);
             }
             Err(error @ ProposeError::TooLarge { .. }) => {
-                tracing::warn!(%error, "a status is not taken");
+                tracing::warn!(%error, "dropping an oversized status report");
             }
-            // Reports have no versions to conflict; agents tell a new leader everything again.
+            // Reports are unversioned and cannot conflict. Agents resend everything to a new
+            // leader.
             Err(
                 ProposeError::Conflict(_)
                 | ProposeError::NotLeader { .. }

@@ -1,5 +1,5 @@
-//! One agent's session. First everything that the node is to know, then what changes. While one
-//! message is on its way, further commits gather into the next.
+//! Runs one agent session: sends a full snapshot, then deltas. Commits that occur while a message
+//! is in flight are coalesced into the next message.
 
 use std::pin::Pin;
 use std::time::{Duration, SystemTime};
@@ -24,11 +24,11 @@ use crate::join::removed;
 
 type Outbound = Result<ManagerMessage, Status>;
 
-/// Messages that wait for the connection. One: what changes meanwhile becomes one message.
+/// Capacity of the outbound queue. It is 1 so that changes are coalesced under backpressure.
 const BACKLOG: usize = 1;
-/// Questions for logs that wait for a node that does not read.
+/// Maximum number of log subscriptions queued for a node that is not reading.
 const QUESTIONS: usize = 256;
-/// What it costs to read a message, whatever it says: 5,000 a second.
+/// Rate limit cost of any inbound message, which allows 5,000 per second.
 const MESSAGE: Duration = Duration::from_micros(200);
 
 pub(super) fn serve(
@@ -42,7 +42,8 @@ pub(super) fn serve(
     let images = dispatcher.holders().begin(node, address);
     tokio::spawn(async move {
         let (direct, direct_inbox) = mpsc::channel(QUESTIONS);
-        // The newest that was heard: however many a node sends without reading, one answer waits.
+        // Keep only the latest heartbeat, so that at most one acknowledgment is queued for a node
+        // that does not read.
         let (heard, answers) = watch::channel(None);
         dispatcher.shared.broker.add_session(node, direct.clone());
         let raft = dispatcher.shared.raft.clone();
@@ -53,14 +54,14 @@ pub(super) fn serve(
         }
         dispatcher.shared.broker.remove_session(node, &direct);
         dispatcher.holders().end(node, images);
-        tracing::info!(node.id = %node, "session over");
+        tracing::info!(node.id = %node, "session closed");
     });
     Box::pin(ReceiverStream::new(stream))
 }
 
-/// Ends when the agent is silent for too long, has gone, is removed, or has begun another session. Each
-/// heartbeat that counts is acknowledged. Whoever says more than can be read in its share of the time is read later: its
-/// connection fills, and it waits.
+/// Reads the agent's messages until it times out, disconnects, is removed or opens another session.
+/// Valid heartbeats are acknowledged. Reading pauses when the agent exceeds its rate limit, which
+/// applies backpressure.
 async fn receive(
     dispatcher: &Dispatcher,
     node: NodeId,
@@ -75,11 +76,12 @@ async fn receive(
         let message = tokio::select! {
             message = inbound.next(), if reading.opens() <= dispatcher.now() => message,
             _ = check.tick() => {
-                // Whoever leads meanwhile is to hear of the node, and not this manager.
+                // If this manager is stalled, close the session so that the node finds the current
+                // leader.
                 if !dispatcher.is_current(node, turn) || !dispatcher.shared.raft.is_awake() {
                     return;
                 }
-                // One that does not read is never told so.
+                // A removed node that does not read would never receive the removal error.
                 if dispatcher.shared.raft.store().node(node).is_none() {
                     return;
                 }
@@ -165,7 +167,7 @@ async fn send(
             () = tokio::time::sleep(held_for.unwrap_or_default()), if held_for.is_some() => {}
             () = outbound.closed() => return,
         }
-        // Room on the connection first: what commits until then goes along.
+        // Wait for send capacity first, so that the message includes all commits up to then.
         let Ok(mut permit) = outbound.reserve().await else { return };
         let news = feed.news();
         if news.standing {

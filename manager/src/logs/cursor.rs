@@ -1,29 +1,29 @@
-//! How far a reader has come in a task's log, so that another agent of its node can go on from there. Lines are
-//! known by their time, and by how many there were of it.
+//! Tracks a client's position in a task's log, so that reading can resume after the agent
+//! reconnects. A position is a timestamp and the number of lines seen with that timestamp.
 
 use shoal_proto::Timestamp;
 use shoal_proto::v1::LogOptions;
 
-/// Where a line stands after those that a reader has.
+/// How a received line relates to the lines already delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Place {
-    /// He has it, or it comes again.
+    /// A duplicate: it was already delivered or will be sent again.
     Read,
     Next,
-    /// The last one that he has was deleted meanwhile, and others with it perhaps.
+    /// The last delivered line is no longer in the log, so lines may be missing before this one.
     AfterGap,
 }
 
-/// A task's log on its way to a reader.
+/// A client's read position in one task's log.
 #[derive(Debug)]
 pub(crate) struct Progress {
-    /// The question whose lines count; none while nobody is asked.
+    /// ID of the active request, if any.
     question: Option<String>,
-    /// What is still to come.
+    /// Options that select the remaining lines.
     rest: LogOptions,
-    /// Lines of the time that the rest begins with that have come.
+    /// Number of delivered lines whose timestamp is `rest.since`.
     seen: usize,
-    /// Those of them that are still to come again.
+    /// Number of those lines that the current request has yet to repeat.
     again: usize,
 }
 
@@ -32,31 +32,31 @@ impl Progress {
         Self { question: None, rest: options, seen: 0, again: 0 }
     }
 
-    /// What the task's node is to be asked for; none when it was.
+    /// Returns the options for the next request, or `None` if a request is active.
     pub(crate) fn missing(&self) -> Option<LogOptions> {
         self.question.is_none().then_some(self.rest)
     }
 
-    /// Its node was asked for what was missing, at that time.
+    /// Records that a request for the remaining lines was sent at `now`.
     pub(crate) fn asked(&mut self, question: String, now: Timestamp) {
         if self.rest.tail == 0 {
-            // No line of before was wanted, but each from now on.
+            // With tail=0, a resumed request must return every line written from now on.
             (self.rest.tail, self.rest.since) = (-1, Some(now));
         }
         self.question = Some(question);
         self.again = self.seen;
     }
 
-    /// Nothing more comes for that question.
+    /// Records that a request was interrupted.
     pub(crate) fn lose(&mut self, question: &str) {
         if self.question.as_deref() == Some(question) {
             self.question = None;
         }
     }
 
-    /// A line of that time has come; it counts as read.
+    /// Classifies a received line and advances the position.
     pub(crate) fn take(&mut self, question: &str, time: Option<Timestamp>) -> Place {
-        // What was still on its way when the node was lost comes again.
+        // Drop lines from an interrupted request; the next request repeats them.
         if self.question.as_deref() != Some(question) {
             return Place::Read;
         }
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_agent_goes_on_after_the_last_line() {
+    fn resumes_after_last_delivered_line() {
         let options = LogOptions { follow: true, tail: 10, ..LogOptions::default() };
         let mut progress = Progress::new(options);
         assert_eq!(progress.missing(), Some(options));
@@ -93,21 +93,21 @@ mod tests {
         assert_eq!(progress.missing(), None);
         assert_eq!([1, 2, 2].map(|time| progress.take("1", at(time))), [Place::Next; 3]);
         progress.lose("1");
-        assert_eq!(progress.take("1", at(3)), Place::Read, "it comes again");
+        assert_eq!(progress.take("1", at(3)), Place::Read, "the next request repeats this line");
         assert_eq!(progress.missing(), Some(LogOptions { tail: -1, since: at(2), ..options }));
         progress.asked("2".to_owned(), Timestamp::default());
         progress.lose("1");
         use Place::{AfterGap, Next, Read};
         let places = [2, 2, 2, 3].map(|time| progress.take("2", at(time)));
         assert_eq!(places, [Read, Read, Next, Next]);
-        // Of the time of the last one there is nothing any more.
+        // The log no longer has any line with the last delivered timestamp.
         progress.lose("2");
         progress.asked("3".to_owned(), Timestamp::default());
         assert_eq!([5, 6].map(|time| progress.take("3", at(time))), [AfterGap, Next]);
     }
 
     #[test]
-    fn who_wants_no_old_lines_gets_those_that_are_written_while_the_agent_is_away() {
+    fn tail_zero_includes_lines_written_during_disconnect() {
         let options = LogOptions { follow: true, tail: 0, ..LogOptions::default() };
         let mut progress = Progress::new(options);
         progress.asked("1".to_owned(), Timestamp { seconds: 5, nanos: 0 });

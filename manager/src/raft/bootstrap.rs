@@ -1,4 +1,4 @@
-//! How a group begins that does not begin empty: with a backup, or with what one member has left.
+//! Bootstraps a Raft group from existing state: a backup, or the data of one surviving member.
 
 use std::collections::BTreeSet;
 
@@ -15,20 +15,21 @@ fn alone(raft_id: u64) -> Members {
     Members { voters: BTreeSet::from([raft_id]), learners: BTreeSet::new() }
 }
 
-/// Writes a store as the first snapshot of a group of one.
+/// Writes `store` as the initial snapshot of a single-member group.
 pub(super) fn begin_with(
     files: &SnapshotFiles,
     raft_id: u64,
     store: &Store,
 ) -> Result<(Mark, Store, Members), RaftError> {
-    // Raft knows no entry 0; all terms are later than the snapshot's.
+    // Raft indexes start at 1, and all later terms are greater than the snapshot's.
     let mark = Mark { index: store.version().max(1), term: 1 };
     let members = alone(raft_id);
     files.write(mark, &snapshot::encode(store, &members))?;
     Ok((mark, store.clone(), members))
 }
 
-/// Applies all of the log, committed or not, and begins a group of one with what comes of it.
+/// Applies the whole log, including uncommitted entries, and starts a single-member group from the
+/// result.
 pub(super) fn go_on_alone(
     config: &RaftConfig,
     files: &SnapshotFiles,
@@ -49,7 +50,7 @@ pub(super) fn go_on_alone(
             continue;
         }
         let (set, changes) = decode_changes(&config.dir, &entry)?;
-        // A change that was refused is refused again.
+        // Changes that were rejected originally are rejected again.
         let _ = apply(&mut store, entry.index, &set, changes);
     }
     let members = alone(config.raft_id);

@@ -1,8 +1,8 @@
-//! When a snapshot is due, and the thread that writes it: encoding a large store and syncing its
-//! file takes longer than a commit may wait.
+//! Schedules snapshots and writes them on a background thread, because encoding and syncing a large
+//! store would delay commits.
 //!
-//! The log is kept back to the older of the two snapshots that stay, so that a newest one that
-//! can't be read loses nothing.
+//! Two snapshots are kept, along with the log since the older one, so a corrupt latest snapshot
+//! loses no data.
 
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -13,12 +13,12 @@ use super::snapshot::{self, SnapshotFiles};
 use super::storage::Mark;
 use super::{Members, RaftError};
 
-/// After a snapshot that could not be written.
+/// Retry delay after a failed snapshot.
 const RETRY: Duration = Duration::from_secs(10);
 
 pub(super) struct Snapshots {
     files: SnapshotFiles,
-    /// Applied entries between two.
+    /// Number of applied entries between snapshots.
     every: u64,
     newest: Mark,
     job: Option<Job>,
@@ -31,11 +31,11 @@ struct Job {
     writing: Writing,
 }
 
-/// One that has been written.
+/// A completed snapshot.
 pub(super) struct Finished {
     pub(super) mark: Mark,
     pub(super) members: Members,
-    /// Up to where the log may be cut.
+    /// Position up to which the log may be truncated.
     pub(super) cut: Mark,
 }
 
@@ -52,30 +52,30 @@ impl Writing {
         }
     }
 
-    /// Waits for it.
+    /// Waits for the write to finish and returns its result.
     fn end(self) -> Result<(), RaftError> {
         match self {
             Self::Thread(thread) => thread
                 .join()
-                .unwrap_or_else(|_| Err(RaftError::Thread(std::io::Error::other("it panicked")))),
+                .unwrap_or_else(|_| Err(RaftError::Thread(std::io::Error::other("the snapshot thread panicked")))),
             Self::Over(result) => result,
         }
     }
 }
 
 impl Snapshots {
-    /// `newest` is the one that the store was read from.
+    /// Creates the scheduler. `newest` is the snapshot that the store was loaded from.
     pub(super) fn new(files: SnapshotFiles, every: u64, newest: Mark) -> Self {
         Self { files, every, newest, job: None, not_before: None }
     }
 
-    /// Where they are.
+    /// Returns a handle to the snapshot files.
     pub(super) fn files(&self) -> SnapshotFiles {
         self.files.clone()
     }
 
-    /// Begins one of the store as of `applied`, when it is due or somebody waits for it, and none
-    /// is being written.
+    /// Starts a background snapshot at `applied` if one is due or requested and none is in
+    /// progress.
     pub(super) fn begin_if_due(
         &mut self,
         applied: Mark,
@@ -105,7 +105,7 @@ impl Snapshots {
         }
     }
 
-    /// Writes one here and now; all of the log that it stands for may be cut.
+    /// Writes a snapshot synchronously. The log may then be truncated up to `applied`.
     pub(super) fn make(
         &mut self,
         applied: Mark,
@@ -115,7 +115,7 @@ impl Snapshots {
         self.install(applied, &snapshot::encode(store, members))
     }
 
-    /// Keeps one that came from the leader, in place of all others.
+    /// Stores a snapshot, such as one received from the leader, and deletes all others.
     pub(super) fn install(&mut self, mark: Mark, body: &[u8]) -> Result<(), RaftError> {
         self.wait();
         self.files.write(mark, body)?;
@@ -123,7 +123,7 @@ impl Snapshots {
         self.files.keep_only([mark, mark])
     }
 
-    /// The one that has been written since the last call, if one has.
+    /// Returns the background snapshot that has completed since the last call, if any.
     pub(super) fn finished(&mut self) -> Option<Finished> {
         let job = self.job.take_if(|job| job.writing.is_over())?;
         match job.writing.end() {
@@ -139,25 +139,25 @@ impl Snapshots {
         }
     }
 
-    /// Waits until the one that is being written is there.
+    /// Waits for the background snapshot and keeps its result for [`Self::finished`].
     pub(super) fn let_finish(&mut self) {
         if let Some(Job { mark, members, writing }) = self.job.take() {
             self.job = Some(Job { mark, members, writing: Writing::Over(writing.end()) });
         }
     }
 
-    /// A snapshot that can't be written leaves the log longer, and is tried again later.
+    /// Logs a failed snapshot and schedules a retry. The log is not truncated in the meantime.
     fn put_off(&mut self, error: &RaftError) {
-        tracing::warn!(%error, "no snapshot; the log stays longer");
+        tracing::warn!(%error, "cannot write a snapshot; postponing log compaction");
         self.not_before = Some(Instant::now() + RETRY);
     }
 
-    /// Waits for the one that is being written: the folder is another's afterwards.
+    /// Waits for the background snapshot, so that the directory is no longer being written.
     pub(super) fn wait(&mut self) {
         if let Some(job) = self.job.take()
             && let Err(error) = job.writing.end()
         {
-            tracing::warn!(%error, "no snapshot");
+            tracing::warn!(%error, "cannot write a snapshot");
         }
     }
 }

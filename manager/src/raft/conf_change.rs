@@ -1,4 +1,4 @@
-//! Who is in the group, and how that changes: one member at a time.
+//! Raft configuration changes, applied one member at a time.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use super::member::Member;
 use super::pending_requests::{Reply, answer};
 use super::{MemberChange, Members, ProposeError, RaftError};
 
-/// A member that lacks no more entries than this has caught up.
+/// Maximum number of entries that a member may lag by and still count as caught up.
 const CAUGHT_UP: u64 = 16;
 
 impl Member {
@@ -19,7 +19,7 @@ impl Member {
             return Err(self.not_leader());
         }
         let all = self.node.raft.prs().iter();
-        // One that has nothing yet may not be there at all.
+        // A member that has replicated nothing may not be running at all.
         let has_most = |matched: u64| matched > 0 && matched + CAUGHT_UP >= self.applied.index;
         let own = self.config.raft_id;
         let caught_up = all.filter(|(id, member)| {
@@ -34,7 +34,7 @@ impl Member {
         }
         let refuse = |why: &str| Err(ProposeError::Members(why.to_owned()));
         if self.node.raft.has_pending_conf() {
-            return answer(reply, refuse("another change is under way"));
+            return answer(reply, refuse("another change is in progress"));
         }
         let members = self.node.store().members();
         let (kind, member) = match change {
@@ -43,10 +43,11 @@ impl Member {
             MemberChange::Remove(member) => (ConfChangeType::RemoveNode, member),
         };
         if kind != ConfChangeType::AddNode && members.voters == BTreeSet::from([member]) {
-            return answer(reply, refuse("it is the only one with a say"));
+            return answer(reply, refuse("this member is the only voter"));
         }
         let is_new = !members.voters.contains(&member) && !members.learners.contains(&member);
-        // A new member can't learn from the log who founded the group: it begins with a snapshot.
+        // The log does not record the initial membership, so a new member must start from a
+        // snapshot.
         if is_new && self.node.store().mark().index == 0 {
             let made = self.snapshots.make(self.applied, &self.store, &members);
             let cut = made.and_then(|()| self.node.mut_store().compact(self.applied));

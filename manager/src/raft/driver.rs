@@ -1,4 +1,5 @@
-//! The thread of a member: gives it ticks and commands, and waits for a disk that is full.
+//! The Raft thread: feeds ticks and commands to the member, and retries writes while the disk is
+//! full.
 
 use std::mem;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -10,14 +11,14 @@ use super::member::{Command, Member, Stuck};
 use super::pending_requests::answer;
 use super::{ProposeError, Pulse};
 
-/// Commands taken in before the log is written, so that a flood can't starve it.
+/// Maximum number of commands processed between log writes, so that a flood cannot starve them.
 const MAX_BATCH: usize = 4096;
-/// Between two tries to write a log that could not be written.
+/// Retry interval after a failed log write.
 const RETRY: Duration = Duration::from_millis(500);
 
 pub(super) enum Order {
     Do(Command),
-    /// A message of another member's, with the room that it takes until then.
+    /// A message from another member, with its permit from the byte budget.
     Step {
         bytes: Vec<u8>,
         room: OwnedSemaphorePermit,
@@ -29,8 +30,8 @@ pub(super) enum Order {
 
 pub(super) struct Driver {
     tick: Duration,
-    /// Before the inbox: whoever waits for a command that was not taken any more finds the log
-    /// closed.
+    /// Declared before `inbox` so that it is dropped first: callers whose commands were discarded
+    /// then find the log already closed.
     member: Member,
     inbox: Receiver<Order>,
     pulse: Pulse,
@@ -47,15 +48,15 @@ impl Driver {
         Self { tick, member, inbox, pulse, stopping: Vec::new() }
     }
 
-    /// Works until it is told to stop, nobody is left to tell it, or the log fails for good.
+    /// Runs until shutdown is requested, all handles are dropped or the log fails permanently.
     pub(super) fn run(mut self) {
         self.serve();
         self.member.wait_for_snapshot();
         let stopping = mem::take(&mut self.stopping);
-        // Closes the log: its lock is free when the answer comes.
+        // Close the log first, so that its lock is released before the reply.
         drop(self);
         for done in stopping {
-            // The caller may have gone; the thread ends all the same.
+            // Ignore the error if the caller is gone.
             let _ = done.send(());
         }
     }
@@ -92,8 +93,8 @@ impl Driver {
                         }
                     }
                     Err(Stuck::Broken(error)) => {
-                        // End this manager rather than acknowledge what may be lost.
-                        tracing::error!(%error, "raft stops");
+                        // Stop this manager rather than acknowledge entries that may be lost.
+                        tracing::error!(%error, "stopping raft after an unrecoverable error");
                         return;
                     }
                 }
@@ -113,14 +114,14 @@ impl Driver {
         }
     }
 
-    /// Refuses what comes in while the log can't be written; false when raft is to stop.
+    /// Rejects incoming commands until the next write attempt. Returns `false` if Raft should stop.
     fn wait_for_retry(&mut self, refusal: &ProposeError) -> bool {
         let until = Instant::now() + RETRY;
         loop {
             let left = until.saturating_duration_since(Instant::now());
             match self.inbox.recv_timeout(left) {
                 Ok(Order::Do(command)) => refuse(command, refusal),
-                // Messages may be lost: the others try again.
+                // Dropping messages is safe, because peers retransmit.
                 Ok(Order::Step { .. }) => {}
                 Ok(Order::Shutdown { reply }) => {
                     self.stopping.push(reply);
@@ -139,7 +140,7 @@ fn refuse(command: Command, refusal: &ProposeError) {
         Command::Read { reply } => answer(reply, Err(refusal.clone())),
         Command::ChangeMembers { reply, .. } => answer(reply, Err(refusal.clone())),
         Command::CaughtUp { reply } => answer(reply, Err(refusal.clone())),
-        // Messages may be lost: the others try again.
+        // Dropping messages is safe, because peers retransmit.
         Command::Step { .. }
         | Command::SentSnapshot { .. }
         | Command::Unreachable { .. }

@@ -1,4 +1,5 @@
-//! The log's files, for `raft-engine`. Its own way leaves them open for every program that the agent starts.
+//! Filesystem backend for `raft-engine`. The default backend omits `O_CLOEXEC` and leaks log files
+//! to every process that the agent spawns.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -60,14 +61,14 @@ impl Handle for LogFile {
     }
 }
 
-/// A place in a file that others read and write at theirs.
+/// An independent read and write offset in a shared file.
 pub(super) struct Cursor {
     file: Arc<LogFile>,
     offset: u64,
 }
 
 impl Read for Cursor {
-    /// Less than there is room for only at the file's end: `raft-engine` takes it for that.
+    /// Fills the buffer unless the file ends, because `raft-engine` treats a short read as EOF.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut filled = 0;
         while filled < buffer.len() {
@@ -122,7 +123,7 @@ impl WriteExt for Cursor {
     }
 }
 
-/// `raft-engine` knows a full disk by this word.
+/// Rewrites ENOSPC to the message "nospace", by which `raft-engine` detects a full disk.
 fn told_full(error: io::Error) -> io::Error {
     match error.kind() {
         kind @ io::ErrorKind::StorageFull => io::Error::new(kind, "nospace"),

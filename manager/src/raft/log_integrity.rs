@@ -1,13 +1,13 @@
-//! Tells a log that a crash cut off from one that is damaged, before `raft-engine` opens it.
+//! Distinguishes a torn final write from log corruption before `raft-engine` opens the log.
 //!
-//! `raft-engine` drops everything from the first unreadable record of its last file on. After a
-//! crash that is right: each record is synced before the next is written, so only the last can be
-//! torn. When whole records follow, they were acknowledged, and dropping them would lose them
-//! silently. Its other recovery modes either refuse a torn end or drop even more.
+//! `raft-engine` discards everything from the first unreadable record of its last file. That is
+//! correct after a crash: each record is synced before the next is written, so only the last can be
+//! torn. If intact records follow, however, they were acknowledged and would be lost silently. The
+//! other recovery modes either reject a torn tail or discard even more.
 //!
-//! A file of format 2 is a header, then records: a length (56 bits), a compression (8 bits) and
-//! the footer's offset (64 bits), big-endian; entries with their CRC-32, if any; the footer with
-//! its CRC-32, XORed with the number in the file's name.
+//! A format 2 file consists of a header followed by records. Each record has a big-endian length
+//! (56 bits), compression type (8 bits) and footer offset (64 bits); optional entries with their
+//! CRC-32; and a footer whose CRC-32 is XORed with the number in the file name.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,32 +20,33 @@ const HEADER: usize = MAGIC.len() + 16;
 const RECORD_HEADER: usize = 16;
 const LZ4: u64 = 1;
 
-/// Reads all records of the log.
+/// Verifies all records of the log.
 ///
 /// # Errors
-/// A file can't be read, or is damaged elsewhere than at the log's end.
+///
+/// Returns an error if a file is unreadable or corrupt anywhere but at the end of the log.
 pub(super) fn log(dir: &Path) -> Result<(), RaftError> {
     let files = list(dir).map_err(|source| RaftError::Io { path: dir.to_owned(), source })?;
     let last = files.last().map(|(number, _)| *number);
     for (number, path) in files {
         let bytes =
             fs::read(&path).map_err(|source| RaftError::Io { path: path.clone(), source })?;
-        // Only the low half is in the checksums.
+        // Checksums use only the low 32 bits of the file number.
         let signature = number as u32;
         let Some(at) = first_damage(&bytes, signature) else { continue };
         if last != Some(number) || holds_record(&bytes[at..], signature) {
-            let what = format!("it is damaged at byte {at}, with whole records behind");
+            let what = format!("the log is damaged at byte {at} and intact records follow");
             return Err(RaftError::Corrupt { path, what });
         }
         if bytes[at..].iter().any(|byte| *byte != 0) {
             let path = path.display();
-            tracing::warn!(%path, at, "the log's last write was cut off and is dropped");
+            tracing::warn!(%path, at, "discarding a torn write at the end of the log");
         }
     }
     Ok(())
 }
 
-/// The files of the log by number; none in a new folder.
+/// Lists the log files in numeric order. Empty if the directory does not exist.
 fn list(dir: &Path) -> std::io::Result<Vec<(u64, PathBuf)>> {
     let mut files = Vec::new();
     if !dir.exists() {
@@ -62,7 +63,7 @@ fn list(dir: &Path) -> std::io::Result<Vec<(u64, PathBuf)>> {
     Ok(files)
 }
 
-/// Where the first byte is that belongs to no whole record; none when there is no such byte.
+/// Returns the offset of the first byte that is not part of an intact record, if any.
 fn first_damage(bytes: &[u8], signature: u32) -> Option<usize> {
     let header = [MAGIC, &2u64.to_be_bytes()[..], &0u64.to_be_bytes()[..]].concat();
     if !bytes.starts_with(&header) {
@@ -82,7 +83,7 @@ fn holds_record(bytes: &[u8], signature: u32) -> bool {
     (0..bytes.len()).any(|at| record_length(&bytes[at..], signature).is_some())
 }
 
-/// The length of the whole record that the bytes begin with.
+/// Returns the length of the intact record at the start of `bytes`, if there is one.
 fn record_length(bytes: &[u8], signature: u32) -> Option<usize> {
     let (head, rest) = bytes.split_first_chunk::<8>()?;
     let head = u64::from_be_bytes(*head);
@@ -99,7 +100,7 @@ fn record_length(bytes: &[u8], signature: u32) -> Option<usize> {
     sound.then_some(length)
 }
 
-/// Whether a block fits the checksum at its end.
+/// Returns whether a block matches its trailing checksum.
 fn is_sound(block: &[u8], signature: u32) -> bool {
     block.split_last_chunk::<4>().is_some_and(|(body, sum)| {
         !body.is_empty() && crc32fast::hash(body) == u32::from_le_bytes(*sum) ^ signature

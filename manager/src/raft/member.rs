@@ -1,7 +1,8 @@
-//! One member of the group: takes proposals and messages, writes the log, applies what commits.
+//! A single Raft member: handles proposals and messages, writes the log and applies committed
+//! entries.
 //!
-//! It has no thread, no clock and no network: [`super::driver`] gives it ticks and commands, and an
-//! [`Outbox`] takes its messages.
+//! It has no thread, clock or network of its own. [`super::driver`] supplies ticks and commands,
+//! and an [`Outbox`] receives outgoing messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -25,11 +26,11 @@ use super::{
     RaftError, Status, snapshot,
 };
 
-/// Bytes of one entry at the most.
+/// Maximum size of a log entry, in bytes.
 const MAX_ENTRY: usize = 16 << 20;
 
-/// What a member is asked to do.
-#[allow(missing_docs)] // each is the method of `Raft` of that name
+/// A request to a Raft member.
+#[allow(missing_docs)] // Each variant corresponds to a method of `Raft`.
 pub enum Command {
     Propose { changes: Vec<Change>, origin: Origin, reply: Reply<Commit> },
     Read { reply: Reply<Store> },
@@ -41,16 +42,16 @@ pub enum Command {
     Transfer { to: u64 },
 }
 
-/// Random bits: for when elections begin, and for numbers that none may have twice.
+/// Source of random bits for election timeouts and unique request IDs.
 pub type Random = Box<dyn FnMut() -> u128 + Send>;
 
-/// Why a member can't go on.
+/// An error that prevents a member from making progress.
 #[derive(Debug, thiserror::Error)]
 pub enum Stuck {
-    /// The log can't be written now. [`Member::settle`] tries the same again.
+    /// The log cannot be written. The next call to [`Member::settle`] retries the write.
     #[error(transparent)]
     Disk(RaftError),
-    /// Its memory and its disk can't be brought together any more.
+    /// An unrecoverable mismatch between the in-memory and on-disk state.
     #[error(transparent)]
     Broken(#[from] RaftError),
 }
@@ -66,16 +67,17 @@ pub struct Member {
     pub(super) waiting: Waiting,
     log_writes: u64,
     outbox: Outbox,
-    /// Whoever waits was told by a leader that it would hear.
+    /// Whether this member was the leader at the last check. Pending requests fail when leadership
+    /// is lost.
     was_leader: bool,
-    /// What the log could not take yet.
+    /// A `Ready` batch that could not be persisted and must be retried.
     unwritten: Option<Ready>,
     random: Random,
-    /// As this member has set it.
+    /// The randomized election timeout that this member last set, in ticks.
     election_timeout: usize,
-    /// Ticks since the start, until a leader has had the time to be heard of.
+    /// Number of ticks since startup.
     age: usize,
-    /// Who has asked for a vote before that.
+    /// Vote requests deferred until one election timeout after startup, by sender.
     early: BTreeMap<u64, Message>,
 }
 
@@ -90,9 +92,10 @@ impl Member {
         )
     }
 
-    /// Opens what is in the folder.
+    /// Loads the snapshot and log from the Raft directory and starts the member.
     ///
     /// # Errors
+    ///
     /// See [`super::start`].
     pub fn open(
         config: RaftConfig,
@@ -122,8 +125,8 @@ impl Member {
         let raft_config = Config {
             id: config.raft_id,
             election_tick: config.election_ticks,
-            // So wide that raft hardly ever draws what this member has drawn: that it has drawn is
-            // seen, and what it has drawn is replaced.
+            // A wide range makes it unlikely that the `raft` crate picks the same timeout as this
+            // member, so a reset can be detected and overridden.
             max_election_tick: config.election_ticks * 1000,
             heartbeat_tick: config.heartbeat_ticks,
             applied: mark.index,
@@ -160,7 +163,8 @@ impl Member {
         Ok((member, published))
     }
 
-    /// A group of one elects itself at once instead of after its timeout.
+    /// Processes the initial state. A sole voter campaigns immediately instead of waiting for the
+    /// election timeout.
     fn start(&mut self) -> Result<(), RaftError> {
         let voters = self.node.store().initial_state()?.conf_state.voters;
         if voters == [self.config.raft_id] {
@@ -171,24 +175,26 @@ impl Member {
         })
     }
 
-    /// One unit of raft's time has passed.
+    /// Advances Raft's logical clock by one tick.
     pub fn tick(&mut self) {
         self.node.tick();
         self.waiting.forget_the_gone();
         self.age = self.age.saturating_add(1);
         if self.age == self.config.election_ticks {
             for message in mem::take(&mut self.early).into_values() {
-                // Raft passes over it when it has heard of a leader.
+                // Raft ignores the vote request if it has heard from a leader in the meantime.
                 self.hand_to_raft(message);
             }
         }
     }
 
-    /// Does all that follows from the commands and ticks since the last call: writes, sends,
-    /// applies and answers.
+    /// Processes the effects of all commands and ticks since the last call: persists entries, sends
+    /// messages, applies commits and replies to callers.
     ///
     /// # Errors
-    /// See [`Stuck`]. Whoever waited for an answer has been told.
+    ///
+    /// Returns [`Stuck`] if entries cannot be persisted or applied. All pending requests have then
+    /// been failed.
     pub fn settle(&mut self) -> Result<(), Stuck> {
         self.draw_election_timeout();
         loop {
@@ -213,30 +219,32 @@ impl Member {
         self.begin_reads();
         self.publish();
         let leads = self.node.raft.state == StateRole::Leader;
-        // After it is published: whoever is told finds it so.
+        // Fail requests after publishing, so that callers observe the new leadership state.
         if self.was_leader && !leads {
             self.waiting.fail_all(&ProposeError::LeaderChanged);
         }
         self.was_leader = leads;
         self.compact();
-        // Reads that have begun meanwhile.
+        // Process any reads started above.
         if self.node.has_ready() { self.settle() } else { Ok(()) }
     }
 
-    /// Raft lets a leader that the group has let go lead on; it could commit nothing.
+    /// Steps down if this leader is no longer a voter. The `raft` crate would keep it as leader,
+    /// unable to commit anything.
     fn step_down_when_removed(&mut self) {
         let id = self.config.raft_id;
         if self.node.raft.state == StateRole::Leader
             && !self.node.store().members().voters.contains(&id)
         {
-            tracing::info!("the group has let this manager go");
+            tracing::info!("manager was removed from the Raft group; stepping down");
             let term = self.node.raft.term;
             self.node.raft.become_follower(term, 0);
         }
     }
 
-    /// Others may lead already, of whom this member can't hear before its disk takes writes again:
-    /// nobody is to take its word for the leader's.
+    /// Publishes that this member cannot write its log. If there are other voters, it also reports
+    /// itself as a follower, because it cannot learn of a new leader until the disk is writable
+    /// again.
     fn publish_stuck(&mut self) {
         let status = Status { is_stuck: true, ..self.status() };
         if self.node.store().members().voters.len() > 1 {
@@ -247,37 +255,38 @@ impl Member {
         }
     }
 
-    /// Raft draws the time until an election with randomness of its own each time that it begins to
-    /// wait; this member's takes its place.
+    /// Overrides the election timeout with one drawn from this member's random source whenever the
+    /// `raft` crate has reset it.
     fn draw_election_timeout(&mut self) {
         if self.node.raft.randomized_election_timeout() != self.election_timeout {
             let least = self.config.election_ticks;
             let spread = (least / 2).max(1) as u128;
-            // Members count the same time to within a tick: one that asks for votes at the very least
-            // would find others that don't listen yet, and wait all over again.
+            // Members' timers can differ by a tick. A candidate using the minimum timeout would be
+            // ignored by peers whose leader lease has not expired, and would have to wait another
+            // round.
             let drawn = least + 2 + ((self.random)() % spread) as usize;
             self.node.raft.set_randomized_election_timeout(drawn);
             self.election_timeout = drawn;
         }
     }
 
-    /// Waits until the snapshot that is being written is there, if one is; [`Self::settle`] goes on
-    /// with it.
+    /// Waits for any snapshot write in progress, leaving the result for [`Self::settle`] to
+    /// process.
     pub fn let_snapshot_finish(&mut self) {
         self.snapshots.let_finish();
     }
 
-    /// Waits for the snapshot that is being written, if one is, and lets it be.
+    /// Waits for any snapshot write in progress and discards the result.
     pub fn wait_for_snapshot(&mut self) {
         self.snapshots.wait();
     }
 
-    /// Nothing is to be waited for any more.
+    /// Fails all pending requests with `error`.
     pub(super) fn refuse_all(&mut self, error: &ProposeError) {
         self.waiting.fail_all(error);
     }
 
-    /// Takes a command in; [`Self::settle`] does the rest.
+    /// Handles a command. Call [`Self::settle`] afterwards to process its effects.
     pub fn take(&mut self, command: Command) {
         match command {
             Command::Propose { changes, origin, reply } => self.propose(&changes, origin, reply),
@@ -298,13 +307,13 @@ impl Member {
         self.draw_election_timeout();
     }
 
-    /// Reads begin when raft would answer them: it drops those that come while nobody leads, or
-    /// before the leader's term has its first entry committed.
+    /// Starts queued reads once Raft can serve them. Raft drops reads while there is no leader or
+    /// before the first entry of the leader's term is committed.
     fn begin_reads(&mut self) {
         let raft = &self.node.raft;
         let leader = raft.leader_id;
         if self.waiting.leader_for_reads != leader {
-            // The one that was asked may never answer.
+            // The previous leader may never respond.
             self.waiting.leader_for_reads = leader;
             self.waiting.park_all_reads();
         }
@@ -319,9 +328,9 @@ impl Member {
 
     fn step(&mut self, bytes: &[u8]) {
         match Message::decode(bytes) {
-            // Another member may have had this one's address.
+            // This address may have belonged to another member.
             Ok(message) if message.to != self.config.raft_id => {
-                tracing::debug!(raft.peer = message.to, "a message for another manager is dropped");
+                tracing::debug!(raft.peer = message.to, "dropping Raft message addressed to another manager");
             }
             Ok(message) if self.is_early(&message) => {
                 self.early.insert(message.from, message);
@@ -330,44 +339,50 @@ impl Member {
                 self.allow_for_older_copies(&mut message);
                 self.hand_to_raft(message);
             }
-            Err(error) => tracing::debug!(%error, "what another manager sends is dropped"),
+            Err(error) => tracing::debug!(%error, "dropping malformed Raft message"),
         }
     }
 
-    /// Raft answers what makes no sense to it with an error, and stays as it was.
+    /// Passes a message to Raft. Invalid messages are logged and leave the state unchanged.
     fn hand_to_raft(&mut self, message: Message) {
         if let Err(error) = self.node.step(message) {
-            tracing::debug!(%error, "a message of another manager's is dropped");
+            tracing::debug!(%error, "dropping message rejected by Raft");
         }
     }
 
-    /// Whether it asks for a vote that this member can't give yet. Raft refuses one that is asked for while a leader is
-    /// heard of, but a member that has just come back has heard of none. It would encourage another that has not heard the
-    /// leader for a moment, and then not elect it: of such an election nothing comes but a later term, which costs the
-    /// leader its part.
+    /// Returns whether `message` is a vote request that arrived within one election timeout of
+    /// startup.
+    ///
+    /// Raft rejects vote requests while it hears from a leader, but a restarted member has not
+    /// heard from one yet. It could grant a pre-vote to a peer that briefly lost contact and then
+    /// deny the actual vote. That election would only raise the term and force a healthy leader to
+    /// step down.
     fn is_early(&self, message: &Message) -> bool {
         let asks = matches!(
             message.msg_type(),
             MessageType::MsgRequestPreVote | MessageType::MsgRequestVote
         );
-        // A leader that hands over wants it so.
+        // Never defer the votes of a leadership transfer.
         asks && self.age < self.config.election_ticks && message.context != CAMPAIGN_TRANSFER
     }
 
-    /// A manager whose disk was put back to an older copy lacks entries that it has acknowledged. Raft takes that
-    /// for impossible: the process would end with each word of the leader, which would never send them again.
+    /// Handles a member whose disk was restored from an older copy and lacks entries that it
+    /// acknowledged.
+    ///
+    /// Raft assumes this cannot happen: the follower would panic on every heartbeat, and the leader
+    /// would never resend the entries.
     fn allow_for_older_copies(&mut self, message: &mut Message) {
         let raft = &mut self.node.raft;
         match message.msg_type() {
-            // Others may have taken the place of the last entries that it has.
+            // Do not advance the commit index: the last local entries may have been superseded.
             MessageType::MsgHeartbeat if message.commit > raft.raft_log.last_index() => {
                 message.commit = raft.raft_log.committed;
             }
-            // It has had more: what it has now is to be found out anew.
+            // The follower lost entries. Probe it to find where its log ends.
             MessageType::MsgHeartbeatResponse => {
                 let progress = raft.mut_prs().get_mut(message.from);
                 if let Some(member) = progress.filter(|one| message.commit < one.committed_index) {
-                    tracing::warn!(raft.peer = message.from, "a manager has less than it had");
+                    tracing::warn!(raft.peer = message.from, "manager has lost committed log entries; resending them");
                     member.matched = 0;
                     member.become_probe();
                     member.next_idx = message.commit + 1;
@@ -417,13 +432,14 @@ impl Member {
 
     fn begin_ready(&mut self) -> Ready {
         let mut ready = self.node.ready();
-        // A leader's own entries may be on their way to others before they are on its disk.
+        // A leader may replicate its entries before persisting them locally.
         let messages = ready.take_messages();
         self.send(messages);
         ready
     }
 
-    /// What may be done once the log is written.
+    /// Completes a persisted `Ready` batch: sends its messages, applies committed entries and
+    /// serves reads.
     fn finish_ready(&mut self, mut ready: Ready) -> Result<(), RaftError> {
         let messages = ready.take_persisted_messages();
         self.send(messages);
@@ -443,26 +459,26 @@ impl Member {
         Ok(())
     }
 
-    /// Puts a store that came from the leader in the place of this one, on disk first.
+    /// Persists a snapshot from the leader, then replaces the in-memory store with it.
     fn install(&mut self, snapshot: &Snapshot) -> Result<(), RaftError> {
         let metadata = snapshot.get_metadata();
         let mark = Mark { index: metadata.index, term: metadata.term };
         let (store, members) =
             snapshot::decode(&snapshot.data).map_err(|what| RaftError::Corrupt {
                 path: self.config.dir.clone(),
-                what: format!("a snapshot: {what}"),
+                what: format!("invalid snapshot: {what}"),
             })?;
         self.node.mut_store().announce(mark)?;
         self.snapshots.install(mark, &snapshot.data)?;
         self.node.mut_store().replace(mark, &members)?;
-        tracing::info!(raft.index = mark.index, "caught up by a snapshot");
+        tracing::info!(raft.index = mark.index, "installed snapshot from the leader");
         (self.store, self.applied) = (store, mark);
         let (store, events) = (self.store.clone(), Vec::new().into());
         self.publisher.commit(&Commit { index: mark.index, store, events, whole: true });
         Ok(())
     }
 
-    /// Writes what raft says must be on disk first.
+    /// Persists the snapshot, entries and hard state of a `Ready` batch.
     fn persist(&mut self, ready: &Ready) -> Result<(), RaftError> {
         if !ready.snapshot().is_empty() {
             self.install(ready.snapshot())?;
@@ -507,7 +523,7 @@ impl Member {
         Ok(())
     }
 
-    /// Cuts the log when a snapshot allows it, and begins the next one when it is due.
+    /// Compacts the log if a snapshot has finished, and starts the next snapshot if one is due.
     fn compact(&mut self) {
         if let Some(Finished { mark, members, cut }) = self.snapshots.finished() {
             let log = self.node.mut_store();
@@ -515,7 +531,7 @@ impl Member {
             if cut.index > log.mark().index
                 && let Err(error) = log.compact(cut)
             {
-                tracing::warn!(%error, "the log is not cut; it stays longer");
+                tracing::warn!(%error, "cannot compact the Raft log");
             }
         }
         let members = self.node.store().members();
@@ -525,7 +541,7 @@ impl Member {
 
     fn leadership(&self) -> Leadership {
         let raft = &self.node.raft;
-        // Before it has applied everything, this member leads as far as raft goes and can't answer.
+        // A new leader cannot serve requests until it has applied an entry of its own term.
         let own = self.config.raft_id;
         let leader = (raft.leader_id != 0 && raft.leader_id != own).then_some(raft.leader_id);
         let caught_up = raft.state == StateRole::Leader
@@ -553,7 +569,7 @@ impl Member {
     }
 }
 
-/// What an entry does to the store, which remembers who has asked for it.
+/// Applies the changes of a log entry to the store and records their time and author.
 pub(super) fn apply(
     store: &mut Store,
     index: u64,
@@ -566,7 +582,7 @@ pub(super) fn apply(
     Ok(events)
 }
 
-/// The changes of an entry, and the set that they came in.
+/// Decodes a log entry into its change set metadata and its changes.
 pub(super) fn decode_changes(
     dir: &Path,
     entry: &Entry,

@@ -1,4 +1,4 @@
-//! Who waits for an answer of the raft thread.
+//! Tracks requests that are waiting for a response from the Raft thread.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -8,18 +8,18 @@ use tokio::sync::oneshot;
 
 use super::{Commit, Members, ProposeError};
 
-/// Where an answer goes.
+/// The channel on which a request's result is sent.
 pub type Reply<T> = oneshot::Sender<Result<T, ProposeError>>;
 
 pub(super) struct Waiting {
     proposals: BTreeMap<u64, Reply<Commit>>,
     changes: BTreeMap<u64, Reply<Members>>,
-    /// Reads that raft has not been asked about yet.
+    /// Reads not yet submitted to Raft.
     parked: Vec<Reply<Store>>,
-    /// Whom raft has asked.
+    /// ID of the leader to which in-flight reads were sent.
     pub(super) leader_for_reads: u64,
     reads: BTreeMap<u64, Reply<Store>>,
-    /// Reads whose index is known and not applied yet.
+    /// Reads waiting for their read index to be applied.
     barriers: Vec<(u64, Reply<Store>)>,
     last_id: u64,
 }
@@ -33,12 +33,13 @@ impl Waiting {
             leader_for_reads: 0,
             reads: BTreeMap::new(),
             barriers: Vec::new(),
-            // An entry of an earlier run that commits in this one answers nobody.
+            // Start at a random ID so that entries proposed before a restart do not match new
+            // requests.
             last_id: u64::from((random >> 96) as u32) << 32,
         }
     }
 
-    /// A number that nothing else of this group has.
+    /// Returns a new unique request ID.
     pub(super) fn id(&mut self) -> u64 {
         self.last_id = self.last_id.wrapping_add(1);
         self.last_id
@@ -64,12 +65,13 @@ impl Waiting {
         self.parked.push(reply);
     }
 
-    /// Raft is to be asked again about the reads that it has not answered.
+    /// Requeues all in-flight reads so that they are submitted again.
     pub(super) fn park_all_reads(&mut self) {
         self.parked.extend(mem::take(&mut self.reads).into_values());
     }
 
-    /// The context to ask raft's ReadIndex with for the next read, if there is one.
+    /// Marks the next queued read as in flight and returns its ReadIndex context, or `None` if the
+    /// queue is empty.
     pub(super) fn begin_read(&mut self) -> Option<Vec<u8>> {
         let reply = self.parked.pop()?;
         let id = self.id();
@@ -77,14 +79,14 @@ impl Waiting {
         Some(id.to_le_bytes().to_vec())
     }
 
-    /// Raft's question or answer may have been lost on its way; who has waited for long enough has
-    /// gone and asks again.
+    /// Drops reads whose callers have stopped waiting. ReadIndex messages can be lost, in which
+    /// case the caller times out and retries.
     pub(super) fn forget_the_gone(&mut self) {
         self.parked.retain(|reply| !reply.is_closed());
         self.reads.retain(|_, reply| !reply.is_closed());
     }
 
-    /// Raft's answer to a ReadIndex: the read waits until that is applied.
+    /// Records a ReadIndex response. The read completes once `index` is applied.
     pub(super) fn read_at(&mut self, context: &[u8], index: u64) {
         let id = context.try_into().map(u64::from_le_bytes);
         if let Some(reply) = id.ok().and_then(|id| self.reads.remove(&id)) {
@@ -117,7 +119,7 @@ impl Waiting {
     }
 }
 
-/// The caller may have given up waiting.
+/// Sends a result, ignoring a caller that has stopped waiting.
 pub(super) fn answer<T>(reply: Reply<T>, result: Result<T, ProposeError>) {
     let _ = reply.send(result);
 }

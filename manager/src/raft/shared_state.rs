@@ -1,14 +1,14 @@
-//! What the raft thread shows to the rest of the process: the store, who leads, and each commit.
+//! Publishes the Raft thread's store, leadership state and commits to the rest of the process.
 //!
-//! A commit goes to its subscribers under the same lock that the store is replaced under, so that
-//! a subscriber's store and its first commit always meet.
+//! Commits are broadcast under the same lock that guards the store, so there is no gap or overlap
+//! between a subscriber's initial store and its first commit.
 
 use shoal_core::store::Store;
 use tokio::sync::{broadcast, watch};
 
 use super::{Commit, Leadership, Members, Status};
 
-/// Commits that a slow subscriber may be behind before it has to start over.
+/// Maximum number of commits by which a subscriber can lag before it must resubscribe.
 const COMMIT_BACKLOG: usize = 4096;
 
 #[derive(Debug, Clone)]
@@ -19,15 +19,17 @@ struct State {
     members: Members,
 }
 
-/// The raft thread's end. When it is dropped, nobody leads and the commits are over.
+/// The sending half, owned by the Raft thread. Dropping it clears the leader and closes the commit
+/// channel.
 pub(super) struct Publisher {
     state: watch::Sender<State>,
-    /// The same as in the state, for those that wait for it: thousands do, and no commit is to wake them.
+    /// A separate channel for leadership changes, so that commits do not wake its thousands of
+    /// waiters.
     leadership: watch::Sender<Leadership>,
     commits: broadcast::Sender<Commit>,
 }
 
-/// The readers' end; clones share it.
+/// A cloneable read handle to the state published by the Raft thread.
 #[derive(Clone)]
 pub struct Published {
     state: watch::Receiver<State>,
@@ -50,7 +52,7 @@ impl Publisher {
     pub(super) fn commit(&self, commit: &Commit) {
         self.state.send_modify(|state| {
             state.store = commit.store.clone();
-            // No subscriber is no error.
+            // Sending fails only if there are no subscribers.
             let _ = self.commits.send(commit.clone());
         });
     }
@@ -95,25 +97,25 @@ impl Drop for Publisher {
 }
 
 impl Published {
-    /// The store as of the newest entry applied.
+    /// Returns the store as of the last applied entry.
     #[must_use]
     pub fn store(&self) -> Store {
         self.state.borrow().store.clone()
     }
 
-    /// Numbers for people.
+    /// Returns this member's Raft status, for diagnostics.
     #[must_use]
     pub fn status(&self) -> Status {
         self.state.borrow().status
     }
 
-    /// Who is in the group.
+    /// Returns the members of the Raft group.
     #[must_use]
     pub fn members(&self) -> Members {
         self.state.borrow().members.clone()
     }
 
-    /// Whether this member leads.
+    /// Returns this member's leadership state.
     #[must_use]
     pub fn leadership(&self) -> Leadership {
         self.state.borrow().leadership
@@ -129,13 +131,13 @@ impl Published {
         state.wait_for(|state| done(&state.store)).await.is_ok()
     }
 
-    /// The store, and every commit after it, each once.
+    /// Returns the current store and a receiver that yields each later commit exactly once.
     #[must_use]
     pub fn subscribe(&self) -> (Store, broadcast::Receiver<Commit>) {
         let state = self.state.borrow();
         let receiver = match self.commits.upgrade() {
             Some(commits) => commits.subscribe(),
-            // Raft has ended: a channel without a sender says so.
+            // Raft has stopped, so return a closed channel.
             None => broadcast::channel(1).1,
         };
         (state.store.clone(), receiver)

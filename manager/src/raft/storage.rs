@@ -1,4 +1,4 @@
-//! The log and raft's own state on disk, through `raft-engine`.
+//! Persistent storage for the Raft log and state, backed by `raft-engine`.
 
 use std::cell::Cell;
 use std::io::ErrorKind;
@@ -19,11 +19,11 @@ use super::{DataKey, Members, RaftError, log_integrity, snapshot};
 const GROUP: u64 = 1;
 const HARD_STATE: &[u8] = b"hard_state";
 const CONF_STATE: &[u8] = b"conf_state";
-/// Index and term of the last entry that a snapshot stands for.
+/// Key for the index and term of the last compacted entry.
 const SNAPSHOT_MARK: &[u8] = b"snapshot_mark";
 
-/// An entry as the log keeps it. `raft-engine` takes messages of the `protobuf` crate, raft's own
-/// are of `prost`: the one is carried in the other, encrypted, behind its index.
+/// The stored form of a log entry. `raft-engine` requires `protobuf` messages while Raft entries
+/// use `prost`, so each entry is encrypted, prefixed with its index and wrapped in a `BytesValue`.
 struct Record;
 
 impl MessageExt for Record {
@@ -49,27 +49,27 @@ fn entry(key: &DataKey, record: &BytesValue) -> Result<Entry, raft_engine::Error
     Entry::decode(&*body).map_err(|error| corrupt(error.to_string()))
 }
 
-/// A snapshot from the leader is about to be put in the place of the log: up to which entry.
+/// Key for the index and term of a snapshot from the leader that is being installed.
 const INSTALLING: &[u8] = b"installing";
 
-/// What raft reads its log from.
+/// The on-disk Raft log.
 pub(super) struct LogStorage {
     engine: Engine<LogFiles>,
     dir: PathBuf,
-    /// The newest snapshot, for members that lack what the log has no more: who was in the group
-    /// then. What is in it is read by whoever carries it to them.
+    /// Position and membership of the newest snapshot, offered to members that need compacted
+    /// entries. The transport loads the data when sending it.
     snapshot: Option<(Mark, Members)>,
     key: DataKey,
-    /// A member needs a snapshot that there is not yet.
+    /// Whether a member needs a snapshot that does not exist yet.
     lacks_snapshot: Cell<bool>,
     hard_state: HardState,
     conf_state: ConfState,
     mark: Mark,
-    /// Of the entries behind the mark.
+    /// Terms of the entries that have not been compacted.
     terms: Terms,
 }
 
-/// The end of the log's dropped part.
+/// The index and term of a log entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Mark {
     pub(super) index: u64,
@@ -77,7 +77,7 @@ pub(super) struct Mark {
 }
 
 impl Members {
-    /// Whether that one is in the group, with a say or without.
+    /// Returns whether `member` is a voter or a learner.
     pub(crate) fn has(&self, member: u64) -> bool {
         self.voters.contains(&member) || self.learners.contains(&member)
     }
@@ -106,10 +106,14 @@ impl Mark {
 }
 
 impl LogStorage {
-    /// Opens the log. `snapshot` is what the store was read from, with who was in the group then;
-    /// without one, an empty folder becomes the log of a new group with that one voter, or without
-    /// a voter that of a member that knows nothing of its group yet. With both, it becomes that of a
-    /// group that begins with the snapshot.
+    /// Opens the log. `snapshot` is the position and membership of the snapshot that the store was
+    /// loaded from.
+    ///
+    /// An empty directory is initialized as follows:
+    ///
+    /// - With only `voter`: a new group with that single voter.
+    /// - With `voter` and `snapshot`: a group restored from the snapshot.
+    /// - With neither: a joining member that does not know its group yet.
     pub(super) fn open(
         dir: &Path,
         key: &DataKey,
@@ -121,7 +125,7 @@ impl LogStorage {
             dir: dir.to_string_lossy().into_owned(),
             // Safe after the check above.
             recovery_mode: RecoveryMode::TolerateTailCorruption,
-            // Small files: a young cluster's log takes a few kilobytes, not 128 MiB.
+            // Use small files so that a new cluster's log takes a few kilobytes instead of 128 MiB.
             target_file_size: ReadableSize::mb(8),
             purge_threshold: ReadableSize::mb(32),
             enable_log_recycle: false,
@@ -155,7 +159,7 @@ impl LogStorage {
         let corrupt = |what: String| RaftError::Corrupt { path: dir.to_owned(), what };
         if let Some(bytes) = mark {
             storage.mark = Mark::decode(&bytes)
-                .ok_or_else(|| corrupt("its snapshot mark is not readable".to_owned()))?;
+                .ok_or_else(|| corrupt("cannot decode the snapshot position".to_owned()))?;
         }
         let (snapshot, members) = snapshot.unwrap_or_default();
         let installing = storage.engine.get(GROUP, INSTALLING).and_then(|mark| Mark::decode(&mark));
@@ -163,20 +167,21 @@ impl LogStorage {
             storage.replace(snapshot, &members)?;
         }
         if installing.is_some_and(|mark| mark == snapshot && mark.index > storage.mark.index) {
-            // The snapshot was whole when this member went down, and the log not replaced yet.
+            // The member stopped after writing the snapshot but before resetting the log.
             storage.replace(snapshot, &members)?;
         } else if installing.is_some() {
-            // It never was whole: the log went on without it.
+            // The snapshot was never fully written, so keep the existing log.
             storage.forget_announced()?;
         }
         if !members.voters.is_empty() {
-            // As of the entry that applying begins after.
+            // Replay starts after the snapshot, so use the snapshot's membership.
             storage.conf_state = members.conf_state();
         }
         if let Some(what) = storage.contradiction(snapshot) {
             return Err(corrupt(what));
         }
-        // A commit is written down with the next entries, a snapshot of it can be older.
+        // The commit index is only persisted with the next append, so it can lag behind the
+        // snapshot.
         storage.note_commit(snapshot.index);
         storage.terms = storage.find_terms()?;
         Ok(storage)
@@ -194,7 +199,7 @@ impl LogStorage {
         Terms::find(first, last, term).map_err(|source| log_error(&self.dir, source))
     }
 
-    /// Writes what makes the log one of a group.
+    /// Writes the initial membership and hard state of a new group.
     fn found(&self) -> Result<(), RaftError> {
         let mut batch = LogBatch::default();
         batch
@@ -204,27 +209,29 @@ impl LogStorage {
             .map_err(|source| log_error(&self.dir, source))
     }
 
-    /// What lacks between the log and the snapshot that the store was read from.
+    /// Checks the log against the snapshot that the store was loaded from, and describes the first
+    /// inconsistency found.
     fn contradiction(&self, snapshot: Mark) -> Option<String> {
         let begin = self.mark.index;
         let first = self.engine.first_index(GROUP).unwrap_or(begin + 1);
         let last = self.engine.last_index(GROUP).unwrap_or(begin);
         let end = snapshot.index.max(self.hard_state.commit);
         if self.conf_state.voters.is_empty() && end > 0 {
-            Some("it does not say who is in the group".to_owned())
+            Some("log has no membership information".to_owned())
         } else if first > begin + 1 {
             Some(format!("entries {} to {} are missing", begin + 1, first - 1))
         } else if snapshot.index < begin {
             let newest = snapshot.index;
-            Some(format!("it begins after entry {begin}, the newest whole snapshot is of {newest}"))
+            Some(format!("log starts after entry {begin}, but the newest valid snapshot ends at entry \
+                 {newest}"))
         } else if last < end {
-            Some(format!("it ends with entry {last}, but entry {end} was committed"))
+            Some(format!("log ends at entry {last}, but entry {end} was committed"))
         } else {
             None
         }
     }
 
-    /// Notes that a snapshot from the leader is about to be kept and to replace the log.
+    /// Records that a snapshot from the leader is about to be installed, for crash recovery.
     pub(super) fn announce(&mut self, mark: Mark) -> Result<(), RaftError> {
         let mut batch = LogBatch::default();
         batch
@@ -240,7 +247,7 @@ impl LogStorage {
         written.map_err(|source| log_error(&self.dir, source))
     }
 
-    /// Begins the log anew behind a snapshot.
+    /// Discards all entries and restarts the log after the given snapshot.
     pub(super) fn replace(&mut self, mark: Mark, members: &Members) -> Result<(), RaftError> {
         let mut hard_state = self.hard_state.clone();
         hard_state.commit = hard_state.commit.max(mark.index);
@@ -260,24 +267,23 @@ impl LogStorage {
         Ok(())
     }
 
-    /// There is a newer snapshot.
+    /// Sets the snapshot to offer to lagging members.
     pub(super) fn offer(&mut self, mark: Mark, members: Members) {
         self.snapshot = Some((mark, members));
     }
 
-    /// Notes who is in the group from the entry on that is being applied. In memory: a group of more
-    /// than its founder has a snapshot, which says who was in it, and the entries after it are
-    /// applied again.
+    /// Updates the membership in memory only. Any group that has added a member has a snapshot that
+    /// records the membership, and later changes are replayed from the log.
     pub(super) fn set_members(&mut self, conf_state: ConfState) {
         self.conf_state = conf_state;
     }
 
-    /// Whether a member has asked for a snapshot that there is not, since the last call.
+    /// Returns whether an unavailable snapshot was requested since the last call.
     pub(super) fn take_lacks_snapshot(&self) -> bool {
         self.lacks_snapshot.take()
     }
 
-    /// Who is in the group as of the last entry that was applied.
+    /// Returns the membership as of the last applied entry.
     pub(super) fn members(&self) -> Members {
         Members {
             voters: self.conf_state.voters.iter().copied().collect(),
@@ -285,7 +291,7 @@ impl LogStorage {
         }
     }
 
-    /// Where the log begins.
+    /// Returns the position of the last compacted entry.
     pub(super) fn mark(&self) -> Mark {
         self.mark
     }
@@ -313,13 +319,13 @@ impl LogStorage {
         Ok(())
     }
 
-    /// Notes how far entries are known to be committed. The next write takes it along: after a
-    /// crash raft finds it out again.
+    /// Advances the commit index in memory. It is persisted with the next append; Raft rediscovers
+    /// it after a crash.
     pub(super) fn note_commit(&mut self, commit: u64) {
         self.hard_state.commit = self.hard_state.commit.max(commit);
     }
 
-    /// Drops the log up to and with the entry that a snapshot stands for.
+    /// Discards entries up to and including the given snapshot position.
     pub(super) fn compact(&mut self, mark: Mark) -> Result<(), RaftError> {
         let mut batch = LogBatch::default();
         batch.add_command(GROUP, raft_engine::Command::Compact { index: mark.index + 1 });
@@ -334,21 +340,21 @@ impl LogStorage {
     }
 }
 
-/// A full disk is told by name: people can mend it.
+/// Converts an engine error, reporting a full disk separately because the operator can fix it.
 fn log_error(dir: &Path, source: raft_engine::Error) -> RaftError {
     let path = dir.to_owned();
     let full = match &source {
         raft_engine::Error::Io(error) => {
             matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
         }
-        // `raft-engine` says so of nothing else.
+        // `raft-engine` returns `TryAgain` only when the disk is full.
         raft_engine::Error::TryAgain(_) => true,
         _ => false,
     };
     if full { RaftError::Full { path, source } } else { RaftError::Log { path, source } }
 }
 
-/// A message of raft's own state; none in a new log.
+/// Reads and decodes the Raft state stored under `key`. Returns `None` for a new log.
 fn read<M: Message + Default>(
     engine: &Engine<LogFiles>,
     dir: &Path,
@@ -357,7 +363,7 @@ fn read<M: Message + Default>(
     let Some(bytes) = engine.get(GROUP, key) else { return Ok(None) };
     M::decode(&*bytes).map(Some).map_err(|error| RaftError::Corrupt {
         path: dir.to_owned(),
-        what: format!("its {} is not readable: {error}", String::from_utf8_lossy(key)),
+        what: format!("cannot decode {}: {error}", String::from_utf8_lossy(key)),
     })
 }
 
@@ -412,12 +418,12 @@ impl raft::Storage for LogStorage {
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
-        // Raft asks again with the member's next answer.
+        // Raft retries on the member's next response.
         let unavailable = || {
             self.lacks_snapshot.set(true);
             raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable)
         };
-        // A member takes no snapshot of a group that it is not in.
+        // A member rejects a snapshot whose membership does not include it.
         let fits =
             |(mark, members): &&(Mark, Members)| mark.index >= request_index && members.has(to);
         let (mark, members) = self.snapshot.as_ref().filter(fits).ok_or_else(unavailable)?;

@@ -1,8 +1,8 @@
-//! The terms of the log's entries, in memory: raft asks for them with every message, and on disk each is
-//! a part of its entry, which may be large.
+//! In-memory index of the terms of log entries. Raft looks up terms for every message, and reading
+//! one from disk would load a whole, possibly large, entry.
 //!
-//! Along a log no term is lower than the one before. So it is enough to know where each begins: one
-//! number for each election since the log was last cut.
+//! Terms never decrease along the log, so only the first entry of each term since the last
+//! compaction is recorded.
 
 use super::storage::Mark;
 
@@ -13,8 +13,8 @@ pub(super) struct Terms {
 }
 
 impl Terms {
-    /// Those of a log that holds the entries from `first` to `last`. Few are read: between two of the
-    /// same term are none of another.
+    /// Builds the index for entries `first..=last`, using binary search to find the term
+    /// boundaries.
     pub(super) fn find<E>(
         first: u64,
         last: u64,
@@ -23,7 +23,7 @@ impl Terms {
         let mut terms = Self::default();
         let mut known = Mark { index: first, term: term(first)? };
         terms.put(known);
-        // What has been read behind it, nearest last.
+        // Stack of later positions already read, with the nearest on top.
         let mut behind = vec![Mark { index: last, term: term(last)? }];
         while let Some(next) = behind.last().copied() {
             if next.term == known.term || next.index <= known.index + 1 {
@@ -38,7 +38,7 @@ impl Terms {
         Ok(terms)
     }
 
-    /// An entry comes behind the last one, or takes the place of that one and of all behind it.
+    /// Records an appended entry, replacing any entries at or after its index.
     pub(super) fn put(&mut self, entry: Mark) {
         let before = self.begins.partition_point(|begin| begin.index < entry.index);
         self.begins.truncate(before);
@@ -47,13 +47,13 @@ impl Terms {
         }
     }
 
-    /// The entries up to that one are dropped.
+    /// Discards entries up to and including `last`.
     pub(super) fn cut(&mut self, last: u64) {
         let begun = self.begins.partition_point(|begin| begin.index <= last + 1);
         self.begins.drain(..begun.saturating_sub(1));
     }
 
-    /// The term of an entry that the log has.
+    /// Returns the term of the entry at `index`, which must be in the log.
     pub(super) fn of(&self, index: u64) -> Option<u64> {
         let begun = self.begins.partition_point(|begin| begin.index <= index);
         self.begins[..begun].last().map(|begin| begin.term)
@@ -67,7 +67,7 @@ mod tests {
 
     use super::*;
 
-    /// Of a log that begins with entry 10, and how many entries were read for it.
+    /// Indexes a log that starts at entry 10. Also returns the number of entries read.
     fn find(log: &[u64]) -> (Terms, usize) {
         let reads = Cell::new(0);
         let last = 9 + log.len() as u64;
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn every_term_is_found_by_a_look_at_few_entries() {
+    fn finds_all_terms_with_few_reads() {
         for log in [
             &[1][..],
             &[1, 2],
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_of_a_new_leader_take_the_place_of_others() {
+    fn new_leader_entries_replace_conflicting_terms() {
         let mut terms = find(&[1, 1, 2, 2, 3]).0;
         assert_eq!(terms.of(9), None);
         terms.put(Mark { index: 13, term: 5 });

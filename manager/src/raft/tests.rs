@@ -15,7 +15,7 @@ use super::pending_requests::Waiting;
 use super::*;
 use crate::random;
 
-/// Raft's folder; it goes with the value.
+/// A temporary Raft directory, removed on drop.
 struct Scratch(PathBuf);
 
 impl Scratch {
@@ -25,7 +25,7 @@ impl Scratch {
         Self(dir)
     }
 
-    /// What a crash at this moment would leave behind.
+    /// Copies the directory to simulate a crash at this point.
     fn copy(&self) -> Self {
         let copy = Self::new();
         for folder in ["log", "snapshots"] {
@@ -43,7 +43,7 @@ impl Scratch {
         RaftConfig { tick: Duration::from_millis(10), ..RaftConfig::new(self.0.clone(), key) }
     }
 
-    /// The files of the folder with that ending, by name.
+    /// Lists the files with the given extension in a subdirectory, sorted by name.
     fn files(&self, folder: &str, ending: &str) -> Vec<PathBuf> {
         let files = fs::read_dir(self.0.join(folder)).unwrap();
         let paths: BTreeSet<PathBuf> = files.map(|file| file.unwrap().path()).collect();
@@ -75,7 +75,7 @@ fn create(number: u64) -> Vec<Change> {
     vec![Change::Put { expected: 0, object: stack(number).into() }]
 }
 
-/// Replaces that version of the stack.
+/// Builds a change that replaces the stack if it has the `expected` version.
 fn replace(number: u64, expected: u64) -> Vec<Change> {
     vec![Change::Put { expected, object: Stack { revision: 2, ..stack(number) }.into() }]
 }
@@ -90,12 +90,12 @@ async fn open(config: RaftConfig) -> Raft {
     raft
 }
 
-/// The numbers of the stacks that there are.
+/// Returns the numbers of the stacks in the store.
 fn stacks(store: &Store) -> Vec<u64> {
     (0..1000).filter(|number| store.stack(id(*number)).is_some()).collect()
 }
 
-/// The raft thread's work on these proposals, which are all there when it first looks.
+/// Queues all proposals before running the driver, so that it handles them in one batch.
 fn in_one_batch(scratch: &Scratch, proposals: Vec<Vec<Change>>) -> Batch {
     let (orders, inbox) = channel();
     let random = Box::new(random::bits);
@@ -127,7 +127,7 @@ struct Batch {
 }
 
 #[tokio::test]
-async fn a_restart_keeps_every_acknowledged_write() {
+async fn restart_preserves_acknowledged_writes() {
     let scratch = Scratch::new();
     let raft = open(scratch.config()).await;
     let proposals = (0..50).map(|number| raft.propose(create(number)));
@@ -146,7 +146,7 @@ async fn a_restart_keeps_every_acknowledged_write() {
 }
 
 #[tokio::test]
-async fn the_folder_is_free_when_shutdown_returns() {
+async fn shutdown_releases_directory() {
     let scratch = Scratch::new();
     for number in 0..20 {
         let raft = open(scratch.config()).await;
@@ -156,7 +156,7 @@ async fn the_folder_is_free_when_shutdown_returns() {
 }
 
 #[test]
-fn proposals_that_wait_share_one_write() {
+fn queued_proposals_share_one_write() {
     let scratch = Scratch::new();
     let batch = in_one_batch(&scratch, (0..100).map(create).collect());
     assert!(batch.results.iter().all(Result::is_ok));
@@ -171,7 +171,7 @@ async fn concurrent_proposals_share_writes() {
     let before = raft.status().log_writes;
     let proposals = (0..500).map(|number| raft.propose(create(number)));
     assert!(join_all(proposals).await.iter().all(Result::is_ok));
-    // Takes its turn after the status of those is out.
+    // This completes only after the status for the earlier proposals is published.
     raft.propose(create(500)).await.unwrap();
     let writes = raft.status().log_writes - before;
     assert!(writes < 500, "{writes} writes for 500 proposals");
@@ -179,7 +179,7 @@ async fn concurrent_proposals_share_writes() {
 }
 
 #[test]
-fn a_stale_change_is_refused_to_its_proposer_alone() {
+fn stale_change_fails_only_its_own_proposal() {
     let scratch = Scratch::new();
     let first = in_one_batch(&scratch, vec![create(1)]);
     let version = first.store.stack(id(1)).unwrap().meta.version;
@@ -187,7 +187,7 @@ fn a_stale_change_is_refused_to_its_proposer_alone() {
     let proposals = vec![replace(1, version), replace(1, version), create(2)];
     let batch = in_one_batch(&scratch, proposals);
     assert_eq!(batch.log_writes, 1);
-    let [won, lost, other] = &batch.results[..] else { panic!("three answers") };
+    let [won, lost, other] = &batch.results[..] else { panic!("expected three results") };
     let newest = won.as_ref().unwrap().index;
     let lost = lost.as_ref().unwrap_err();
     assert!(
@@ -200,7 +200,7 @@ fn a_stale_change_is_refused_to_its_proposer_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_subscriber_sees_every_commit_after_its_store_once() {
+async fn subscriber_sees_each_later_commit_once() {
     const LAST: u64 = 300;
     let scratch = Scratch::new();
     let raft = open(scratch.config()).await;
@@ -224,7 +224,7 @@ async fn a_subscriber_sees_every_commit_after_its_store_once() {
 }
 
 #[tokio::test]
-async fn nothing_goes_on_after_a_shutdown() {
+async fn operations_fail_after_shutdown() {
     let scratch = Scratch::new();
     let raft = open(scratch.config()).await;
     let (_, mut commits) = raft.commits();
@@ -242,7 +242,7 @@ async fn nothing_goes_on_after_a_shutdown() {
 }
 
 #[test]
-fn two_runs_never_number_proposals_alike() {
+fn proposal_ids_differ_between_runs() {
     let runs: BTreeSet<u64> = (0..3).map(|_| Waiting::new(random::bits()).id() >> 32).collect();
     assert_eq!(runs.len(), 3);
 }

@@ -1,4 +1,4 @@
-//! A manager of its own, served as agents serve theirs, and nodes that join it.
+//! Test fixture: a manager served over TLS as the agent serves it, with helpers for joining nodes.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
@@ -23,7 +23,7 @@ use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Server};
 const NODE: NodeId = NodeId::from_bits(1);
 const ID: &str = "cluster";
 const DAY: Duration = Duration::from_secs(86_400);
-/// What a client takes in that nobody reads, in bytes.
+/// HTTP/2 stream window in bytes, which limits how much unread data a client buffers.
 const WINDOW: u32 = 4096;
 
 pub(crate) struct Cluster {
@@ -44,7 +44,7 @@ impl Drop for Cluster {
 
 impl Cluster {
     pub(crate) async fn found() -> Self {
-        // Fails when another test was first.
+        // Fails harmlessly if another test has already installed the provider.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let folder = tempfile::tempdir().unwrap();
         let now = SystemTime::now();
@@ -53,20 +53,20 @@ impl Cluster {
         Self::start(folder, certificate, DataKey::generate(), Some(ca)).await
     }
 
-    /// The same cluster, by a manager that knows what the log holds.
+    /// Restarts the manager from its Raft log.
     pub(crate) async fn restart(mut self) -> Self {
         let folder = std::mem::replace(&mut self.folder, tempfile::tempdir().unwrap());
         self.restart_with(folder).await
     }
 
-    /// The same, whose disk was put back to an older copy.
+    /// Restarts the manager from the given data directory, such as an older backup.
     pub(crate) async fn restart_with(self, folder: TempDir) -> Self {
         self.serving.abort();
         self.manager.shutdown().await;
         Self::start(folder, self.certificate.clone(), self.key.clone(), None).await
     }
 
-    /// A copy of its disk as it is now.
+    /// Copies the current Raft log and snapshots to a new directory.
     pub(crate) fn copy_disk(&self) -> TempDir {
         let copy = tempfile::tempdir().unwrap();
         for folder in ["raft/log", "raft/snapshots"] {
@@ -122,7 +122,7 @@ impl Cluster {
         Self { manager, folder, certificate, key, root, address, serving }
     }
 
-    /// A connection of one who has no certificate.
+    /// Connects without a client certificate.
     pub(crate) async fn stranger(&self) -> Channel {
         self.dial(manager_client(&self.root)).await
     }
@@ -137,7 +137,7 @@ impl Cluster {
         endpoint.connect().await.unwrap()
     }
 
-    /// What a host asks with that wants to join, and the key that it has made for it.
+    /// Generates a node key and the certificate request that a joining node sends.
     pub(crate) async fn request(
         &self,
         name: &str,

@@ -1,5 +1,5 @@
-//! What a manager serves to other nodes and to strangers, over real connections: nothing that anybody
-//! sends ends it, or stays in its log and ends the next one.
+//! Tests the manager's node-facing gRPC services over real connections. No request, authenticated
+//! or not, may crash the manager or leave a log entry that crashes it on replay.
 
 #![allow(clippy::unwrap_used)]
 
@@ -29,7 +29,8 @@ use cluster::Cluster;
 
 static PANICS: AtomicUsize = AtomicUsize::new(0);
 
-/// One cluster is tried for so long: what was sent before may have closed doors, and who asks for much waits by then.
+/// Seconds of fuzzing per cluster. After that, earlier requests may have blocked code paths or
+/// triggered rate limits.
 const ROUND: u64 = 5;
 
 fn hello() -> AgentMessage {
@@ -37,9 +38,9 @@ fn hello() -> AgentMessage {
     AgentMessage { message: Some(agent_message::Message::Hello(hello)) }
 }
 
-/// So that who sends connects anew, and finds the raft that this node has now.
+/// Closing the stream makes the sender reconnect and reach the node's current Raft instance.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_to_a_raft_that_has_stopped_ends() {
+async fn raft_stream_closes_when_raft_stops() {
     let cluster = Cluster::found().await;
     let other = cluster.join("m2", NodeRole::Manager).await;
     let mut raft = RaftClient::new(cluster.connect(&other).await);
@@ -47,16 +48,16 @@ async fn a_stream_to_a_raft_that_has_stopped_ends() {
     parts.send(RaftPart::default()).await.unwrap();
     let mut call = tokio::spawn(async move { raft.step(ReceiverStream::new(outbound)).await });
     let early = tokio::time::timeout(Duration::from_millis(300), &mut call).await;
-    assert!(early.is_err(), "it ends while raft runs: {early:?}");
+    assert!(early.is_err(), "the stream closed while Raft was running: {early:?}");
     cluster.manager.shutdown().await;
     let ended = tokio::time::timeout(Duration::from_secs(10), call).await;
-    let refusal = ended.expect("it ends").unwrap().unwrap_err();
+    let refusal = ended.expect("the stream should close").unwrap().unwrap_err();
     assert_eq!(refusal.code(), Code::Unavailable, "{refusal}");
     drop(parts);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fuzz_what_managers_are_sent() {
+async fn fuzz_manager_requests() {
     std::panic::set_hook(Box::new(|info| {
         eprintln!("{info}\n{}", std::backtrace::Backtrace::force_capture());
         PANICS.fetch_add(1, Ordering::Relaxed);
@@ -90,9 +91,9 @@ async fn try_cluster(seed: u64, time: Duration) {
     let mut words = Words::new(&["m1", "w1", "busybox", "web", "net", "tcp", "10.0.0.0/24"]);
     let taken = storm(&schema, &BETWEEN_NODES, &callers, &mut words, (seed, time)).await;
     let panics = PANICS.load(Ordering::Relaxed);
-    assert_eq!(panics, 0, "with SHOAL_FUZZ_SEED={seed}: what stands above");
-    assert!(taken > 0, "nothing was taken: nobody got far");
-    // It still does its work, and so does the next one that reads its log.
+    assert_eq!(panics, 0, "panic with SHOAL_FUZZ_SEED={seed}; see the backtrace above");
+    assert!(taken > 0, "no request was accepted, so the fuzzer covered too little");
+    // The manager must still work, both now and after replaying its log.
     let spec = NetworkSpec { name: "afterwards".to_owned(), ..NetworkSpec::default() };
     let request = CreateNetworkRequest { spec: Some(spec) };
     ControlClient::new(cluster.manager.control_service()).create_network(request).await.unwrap();
@@ -102,13 +103,13 @@ async fn try_cluster(seed: u64, time: Duration) {
     assert_eq!(
         PANICS.load(Ordering::Relaxed),
         0,
-        "with SHOAL_FUZZ_SEED={seed}: its log can't be read"
+        "panic during log replay with SHOAL_FUZZ_SEED={seed}"
     );
 }
 
-/// The others would give up all that they run.
+/// Nodes that are reported as removed would stop all their tasks.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_manager_that_knows_less_than_the_cluster_tells_nobody_to_go() {
+async fn stale_manager_does_not_report_unknown_nodes_as_removed() {
     let cluster = Cluster::found().await;
     let older = cluster.copy_disk();
     let worker = cluster.join("w1", NodeRole::Worker).await;
@@ -124,7 +125,7 @@ async fn a_manager_that_knows_less_than_the_cluster_tells_nobody_to_go() {
     let stepped = RaftClient::new(other).step(parts).await;
     for refusal in [session.map(drop), renewed.map(drop), stepped.map(drop)] {
         let refusal = refusal.unwrap_err();
-        assert!(refusal.message().contains("does not know it"), "{refusal}");
+        assert!(refusal.message().contains("is unknown to this manager"), "{refusal}");
         for word in ["shoal-removed", "shoal-dismissed"] {
             assert!(!refusal.metadata().contains_key(word), "{refusal:?}");
         }
@@ -132,7 +133,7 @@ async fn a_manager_that_knows_less_than_the_cluster_tells_nobody_to_go() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_never_stops_talking_fills_no_log() {
+async fn inventory_flood_does_not_fill_raft_log() {
     const LAST: usize = 3000;
     let cluster = Cluster::found().await;
     let worker = cluster.join("w1", NodeRole::Worker).await;
@@ -152,14 +153,14 @@ async fn a_node_that_never_stops_talking_fills_no_log() {
         store.node_by_name("w1").is_some_and(|node| node.description.volumes == volumes(LAST))
     };
     let told = tokio::time::timeout(Duration::from_secs(60), cluster.manager.store_until(has_last));
-    assert!(told.await.expect("the last one counts"));
+    assert!(told.await.expect("the last inventory should be stored"));
     let written = cluster.manager.store().version() - before;
-    // A hundred at once, and 20 a second.
+    // The rate limit allows a burst of 100, then 20 per second.
     assert!(written < LAST as u64 / 2, "{written} entries for {LAST} messages");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_answer_waits_for_a_node_that_does_not_read() {
+async fn heartbeat_acks_are_coalesced_for_slow_reader() {
     const LAST: u64 = 20_000;
     let cluster = Cluster::found().await;
     let worker = cluster.join("w1", NodeRole::Worker).await;
@@ -184,7 +185,7 @@ async fn one_answer_waits_for_a_node_that_does_not_read() {
             acknowledged.push(ack.number);
         }
     }
-    // What the connection itself holds may be more than one.
+    // The connection's buffers may hold several acknowledgements.
     let count = acknowledged.len() as u64;
-    assert!(count < LAST / 2, "{count} answers were kept for {LAST} heartbeats");
+    assert!(count < LAST / 2, "{count} acknowledgements were queued for {LAST} heartbeats");
 }

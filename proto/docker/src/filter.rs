@@ -1,4 +1,4 @@
-//! `--filter KEY=VALUE`, as listings take it.
+//! Parses and evaluates `--filter KEY=VALUE` for list commands.
 
 pub mod container;
 mod error;
@@ -11,18 +11,21 @@ use regex::bytes::{Regex, RegexBuilder};
 
 pub use error::FilterError;
 
-/// One filter.
+/// A parsed `KEY=VALUE` filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Filter {
-    /// One of those that the listing knows.
+    /// A key that the command supports.
     pub key: &'static str,
     /// The text after the first `=`, trimmed.
     pub value: String,
 }
 
 impl Filter {
+    /// Parses a filter whose key must be in `known`.
+    ///
     /// # Errors
-    /// Not `KEY=VALUE`, or a key that the listing doesn't know.
+    ///
+    /// Returns an error if `text` is not `KEY=VALUE` or the key is unknown.
     pub fn parse(text: &str, known: &[&'static str]) -> Result<Self, FilterError> {
         let Some((key, value)) = text.split_once('=') else {
             return Err(FilterError::Syntax { text: text.to_owned(), keys: known.to_vec() });
@@ -33,10 +36,11 @@ impl Filter {
         }
     }
 
-    /// The same where a name is asked for by a [`pattern`].
+    /// Parses a filter and validates a `name` value as a [`pattern`].
     ///
     /// # Errors
-    /// As of [`Self::parse`], or the pattern is none.
+    ///
+    /// Returns an error if [`Self::parse`] fails or the pattern is invalid.
     pub fn with_pattern(text: &str, known: &[&'static str]) -> Result<Self, FilterError> {
         let filter = Self::parse(text, known)?;
         match filter.key {
@@ -77,8 +81,8 @@ impl Filter {
     }
 }
 
-/// Whether something is to be shown: one filter of each key that is given lets it through; of labels, as in Docker,
-/// it must have all, and none of those that it is not to have (`label!`).
+/// Returns whether an object passes the filters. At least one filter per key must match, except
+/// that every `label` and `label!` filter must match, as in Docker.
 pub fn pass(filters: &[Filter], matches: impl Fn(&Filter) -> bool) -> bool {
     filters.iter().all(|filter| {
         if filter.key.starts_with("label") {
@@ -89,16 +93,18 @@ pub fn pass(filters: &[Filter], matches: impl Fn(&Filter) -> bool) -> bool {
     })
 }
 
-/// `name=` of what is this node's, and of networks: a regular expression that may match anywhere, as in Docker.
+/// Compiles a `name=` filter for node-local objects and networks. As in Docker, it is an unanchored
+/// regular expression.
 ///
 /// # Errors
-/// It is none.
+///
+/// Returns an error if the expression is invalid.
 pub fn pattern(text: &str) -> Result<Regex, FilterError> {
-    // Names are ASCII, and so is what \w and \d mean there.
+    // Names are ASCII, and so are Docker's `\w` and `\d`.
     RegexBuilder::new(text).unicode(false).build().map_err(FilterError::Pattern)
 }
 
-/// As Docker reads `dangling=` and its like.
+/// Parses a boolean filter value, such as that of `dangling=`, as Docker does.
 pub fn truth(value: &str) -> Option<bool> {
     match value {
         "true" | "1" => Some(true),
@@ -107,7 +113,7 @@ pub fn truth(value: &str) -> Option<bool> {
     }
 }
 
-/// Whether a text is what the pattern says: `*` is anything but a slash, `?` one letter of it.
+/// Matches `text` against a glob pattern. `*` and `?` do not match a slash.
 pub fn wildcard(pattern: &str, text: &str) -> bool {
     let Some(first) = pattern.chars().next() else { return text.is_empty() };
     let rest = &pattern[first.len_utf8()..];
@@ -123,7 +129,7 @@ pub fn wildcard(pattern: &str, text: &str) -> bool {
     }
 }
 
-/// `NAME`, or `NAME=VALUE`.
+/// Returns whether `labels` matches a `NAME` or `NAME=VALUE` selector.
 pub fn has_label(labels: &BTreeMap<String, String>, wanted: &str) -> bool {
     match wanted.split_once('=') {
         Some((name, value)) => labels.get(name).is_some_and(|own| own == value),
@@ -138,7 +144,7 @@ mod tests {
     const KNOWN: [&str; 2] = ["name", "state"];
 
     #[test]
-    fn unknown_keys_are_refused_with_the_known_ones() {
+    fn unknown_key_error_lists_valid_keys() {
         assert_eq!(Filter::parse("name=a=b", &KNOWN).unwrap().value, "a=b");
         assert_eq!(Filter::parse("Name = a", &KNOWN).unwrap().value, "a");
         for wrong in ["name", "nme=a", "=a"] {
@@ -163,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn wildcards_end_at_slashes() {
+    fn wildcards_do_not_match_slashes() {
         for (pattern, text, expected) in [
             ("a*", "abc", true),
             ("a?c", "abc", true),
@@ -177,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_have_names_and_perhaps_values() {
+    fn label_selector_value_is_optional() {
         let labels = BTreeMap::from([("team".to_owned(), "a".to_owned())]);
         assert!(has_label(&labels, "team") && has_label(&labels, "team=a"));
         assert!(!has_label(&labels, "team=b") && !has_label(&labels, "a"));

@@ -29,12 +29,12 @@ pub fn name_of(task: &Task) -> String {
     format!("{}.{}", task.service_name, task.slot)
 }
 
-/// What has been seen of it last.
+/// Returns the task's last observed state.
 pub fn state(task: &Task) -> TaskState {
     task.status.as_ref().map_or(TaskState::New, |status| status.state())
 }
 
-/// What is wanted of the task: of one that is over, no more.
+/// Returns the desired state to display, which is at least `Shutdown` for a terminated task.
 pub fn desired(task: &Task) -> TaskState {
     match state(task).is_terminal() {
         true => task.desired_state().max(TaskState::Shutdown),
@@ -42,7 +42,7 @@ pub fn desired(task: &Task) -> TaskState {
     }
 }
 
-/// Of one that has ended before it ever was healthy there is nothing left to wait for.
+/// Returns the task's health. A task that terminated before becoming healthy counts as unhealthy.
 pub fn health(task: &Task) -> Health {
     match task.status.as_ref().map_or(Health::None, |status| status.health()) {
         Health::Starting if state(task).is_terminal() => Health::Unhealthy,

@@ -3,7 +3,8 @@
 use jiff::Timestamp as Instant;
 use shoal_proto::Timestamp;
 
-/// JSON escapes only the first of the control characters by itself; U+009B begins a terminal's command too.
+/// Escapes DEL and the C1 controls, which JSON serializers leave unchanged. U+009B starts a
+/// terminal control sequence.
 pub fn harmless_json(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for letter in text.chars() {
@@ -15,7 +16,7 @@ pub fn harmless_json(text: &str) -> String {
     shown
 }
 
-/// The shortest text that is this number; with an exponent from a million on and below 1e-4 (Go, `%v`).
+/// Formats a float in its shortest form, using an exponent from 1e6 and below 1e-4 (Go's `%v`).
 pub fn float(number: f64) -> String {
     let size = number.abs();
     if size == 0.0 || (1e-4..1e6).contains(&size) || !size.is_finite() {
@@ -35,7 +36,7 @@ pub fn float(number: f64) -> String {
     format!("{digits}e{sign}{exponent:0>2}")
 }
 
-/// RFC 3339, UTC.
+/// Formats a timestamp as RFC 3339 in UTC.
 pub fn rfc3339(stamp: &Timestamp) -> String {
     Instant::new(stamp.seconds, stamp.nanos).map(|at| at.to_string()).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! What templates are about: values in the kinds that Go would have them in, as that decides how they print.
+//! Template values, modeled on Go's types because the type determines how a value prints.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 
-/// A value.
+/// A value that a template operates on.
 #[derive(Debug, Clone)]
 pub enum Value {
     /// An absent value.
@@ -20,28 +20,28 @@ pub enum Value {
     Float(f64),
     /// Go's `string`.
     Text(String),
-    /// Go's []byte: base64 in JSON, and here the text that they are wherever they are printed.
+    /// Go's `[]byte`. It is base64 in JSON and printed as text elsewhere.
     Bytes(Vec<u8>),
     /// A slice.
     List(Vec<Value>),
-    /// Any key may be asked for.
+    /// A map. Looking up a missing key is not an error.
     Map(BTreeMap<String, Value>),
-    /// Only fields that there are may be asked for.
+    /// A struct. Accessing a missing field is an error.
     Struct(Vec<(&'static str, Value)>),
-    /// A field of a struct that is not there in JSON, and empty elsewhere (Go's `omitempty`).
+    /// An empty struct field that is left out of JSON (Go's `omitempty`).
     Omitted(Box<Value>),
     /// A method that templates can call. JSON omits it.
     Method(Method),
 }
 
-/// What Go has for nothing.
+/// The kinds of nil or absent value in Go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Nothing {
-    /// A key that a map does not have.
+    /// The result of looking up a missing map key.
     Missing,
     /// Go's `nil`, which is `null` in JSON.
     Nil,
-    /// As nil, and not there in JSON: a pointer.
+    /// A nil pointer that is left out of JSON.
     Omitted,
     /// An empty list that is null in JSON.
     List,
@@ -49,7 +49,7 @@ pub enum Nothing {
     Map,
 }
 
-/// A function of one text that a value has, such as `.Label "name"`.
+/// A method that takes one string, such as `.Label "name"`.
 #[derive(Clone)]
 pub struct Method(pub Arc<dyn Fn(&str) -> String + Send + Sync>);
 
@@ -59,7 +59,7 @@ impl fmt::Debug for Method {
     }
 }
 
-/// A struct: `object! { "Id": id, "Name": name }`.
+/// Builds a struct value: `object! { "Id": id, "Name": name }`.
 #[macro_export]
 macro_rules! object {
     ($($name:literal: $value:expr),* $(,)?) => {
@@ -75,27 +75,27 @@ impl Value {
     /// A nil pointer that JSON omits.
     pub const OMITTED: Self = Self::Nothing(Nothing::Omitted);
 
-    /// Null in JSON when it is empty.
+    /// Creates a list that is null in JSON if it is empty.
     pub fn list_or_null<T: Into<Self>>(list: Vec<T>) -> Self {
         if list.is_empty() { Self::Nothing(Nothing::List) } else { list.into() }
     }
 
-    /// The same of a map.
+    /// Creates a map that is null in JSON if it is empty.
     pub fn map_or_null<T: Into<Self>>(map: BTreeMap<String, T>) -> Self {
         if map.is_empty() { Self::Nothing(Nothing::Map) } else { map.into() }
     }
 
-    /// As it is, but not there in JSON where it is empty.
+    /// Marks the value to be left out of JSON if it is empty.
     pub fn or_omitted(self) -> Self {
         if self.is_true() { self } else { Self::Omitted(Box::new(self)) }
     }
 
-    /// A field of a struct, or an entry of a map.
+    /// Returns a struct field or map entry.
     pub fn get(&self, name: &str) -> Option<&Self> {
         match self {
             Self::Map(entries) => entries.get(name),
             Self::Struct(fields) => {
-                // In Go they begin with a capital letter, also those that have a small one in JSON.
+                // Go field names are capitalized even if their JSON names are not.
                 let is_it = |own: &str| {
                     own == name
                         || own.starts_with(|first: char| first.is_ascii_lowercase())
@@ -108,7 +108,7 @@ impl Value {
         }
     }
 
-    /// Whether `if` takes it for true: what is not empty and not zero.
+    /// Returns whether the value is truthy, meaning non-empty and non-zero.
     pub fn is_true(&self) -> bool {
         match self {
             Self::Nothing(_) | Self::Omitted(_) => false,
@@ -123,7 +123,7 @@ impl Value {
         }
     }
 
-    /// Its type in Go.
+    /// Returns the name of the value's Go type.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Nothing(Nothing::List) | Self::List(_) => "[]interface {}",
@@ -140,7 +140,7 @@ impl Value {
         }
     }
 
-    /// The text of [`Self::to_json`] on one line, without anything that a terminal would obey.
+    /// Serializes [`Self::to_json`] to one line with terminal control characters escaped.
     pub fn to_json_text(&self) -> String {
         crate::text::harmless_json(&self.to_json().to_string())
     }
@@ -177,7 +177,7 @@ impl Value {
     }
 }
 
-/// As Go's `%v`.
+/// Formats the value like Go's `%v`.
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fn all<T>(

@@ -1,5 +1,5 @@
-//! Shoal's things in the shape that Docker's API gives them (Docker Engine API, the answers to "Inspect …"): what
-//! scripts and tools look for is found under its name. Pure.
+//! Converts Shoal objects to the JSON shape of the Docker Engine API's inspect responses, so that
+//! existing scripts work. Performs no I/O.
 
 mod cluster;
 mod container;
@@ -15,19 +15,19 @@ use shoal_proto::{ProtoDuration, Timestamp};
 
 use crate::text::rfc3339;
 
-/// RFC 3339; what has not been yet has Go's first moment.
+/// Formats a timestamp as RFC 3339. An unset value becomes Go's zero time.
 fn time(stamp: Option<&Timestamp>) -> String {
     stamp.map_or_else(|| "0001-01-01T00:00:00Z".to_owned(), rfc3339)
 }
 
-/// Nanoseconds, as Go has durations; 0 when unset.
+/// Converts a duration to nanoseconds, as Go represents it, or 0 if it is unset.
 fn nanoseconds(duration: Option<&ProtoDuration>) -> i64 {
     duration.map_or(0, |duration| {
         duration.seconds.saturating_mul(1_000_000_000).saturating_add(duration.nanos.into())
     })
 }
 
-/// A node's address as scripts want it, for ssh or curl.
+/// Strips the port from a node address, so that scripts can pass it to ssh or curl.
 pub fn without_port(address: &str) -> String {
     address
         .parse::<std::net::SocketAddr>()
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_loses_its_port() {
+    fn strips_port_from_address() {
         let addresses = ["192.0.2.1:2377", "[fd00::1]:2377", ""].map(without_port);
         assert_eq!(addresses, ["192.0.2.1", "fd00::1", ""]);
     }

@@ -1,4 +1,5 @@
-//! Compiles the `.proto` files with a compiler written in Rust: no `protoc` on the host.
+//! Generates Rust code from the `.proto` files with a pure-Rust compiler, so `protoc` is not
+//! required.
 
 #[path = "../../sum.rs"]
 mod sum;
@@ -27,12 +28,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let out = proto.join("src/generated");
     let mut descriptors = protox::compile(FILES, [proto.join("proto")])?;
     std::fs::create_dir_all(&out)?;
-    // What a message is called is how its JSON is found.
+    // JSON encoding looks up a message's descriptor by type name.
     let mut config = prost_build::Config::new();
     config.enable_type_names();
-    // The same message is the same bytes, wherever it is encoded: managers compare what they store.
+    // Encoding must be deterministic, because managers compare stored bytes.
     config.btree_map(["."]);
-    // It is written by hand, without the secrets.
+    // These types have handwritten `Debug` implementations that redact secrets.
     config.skip_debug(["shoal.v1.RegistryLogin", "shoal.v1.BuildSecret"]);
     tonic_prost_build::configure()
         .bytes(".shoal.v1.ArchivePart")
@@ -43,7 +44,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".shoal.v1.Assignments.shared")
         .out_dir(&out)
         .compile_fds_with_config(descriptors.clone(), config)?;
-    // What the API is served with does without the comments.
+    // The descriptors embedded in the binary do not need source comments.
     for file in &mut descriptors.file {
         file.source_code_info = None;
     }

@@ -1,4 +1,4 @@
-//! The connection to an agent's socket.
+//! Connects to an agent's Unix socket.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -22,15 +22,15 @@ use tonic::{Request, Status};
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// The host is not a `unix://` URL.
-    #[error("the host {host:?} is not a socket; write it as unix:///run/shoal/shoal.sock")]
+    #[error("invalid host {host:?}: expected a Unix socket such as unix:///run/shoal/shoal.sock")]
     InvalidHost {
         /// The host as given.
         host: String,
     },
     /// No process listens on the socket.
     #[error(
-        "no agent answers at {host}; is it running? start it with \"agent\" as root, or \
-                 \"systemctl start shoal\""
+        "cannot connect to the agent at {host}; is it running? start it with \"agent\" as root, \
+         or \"systemctl start shoal\""
     )]
     NotRunning {
         /// The socket's URL.
@@ -38,15 +38,15 @@ pub enum ConnectError {
     },
     /// The user may not open the socket.
     #[error(
-        "you may not use {host}; be root, or a member of the socket's group \
-                 (agent --group)"
+        "permission denied while connecting to {host}; run as root or join the socket's group \
+         (agent --group)"
     )]
     PermissionDenied {
         /// The socket's URL.
         host: String,
     },
     /// Connecting failed for another reason.
-    #[error("can't connect to {host}")]
+    #[error("cannot connect to {host}")]
     Io {
         /// The socket's URL.
         host: String,
@@ -58,19 +58,19 @@ pub enum ConnectError {
     Transport(#[from] tonic::transport::Error),
 }
 
-/// An agent's services.
+/// gRPC clients for an agent's services.
 #[derive(Clone)]
 pub struct Client {
-    /// Its socket.
+    /// Path of the agent socket.
     path: PathBuf,
     freshness: Freshness,
-    /// It asks another node, which may be somebody else's.
+    /// Whether requests go to another node, which may be untrusted.
     pub is_elsewhere: bool,
     /// Cluster-wide objects: nodes, stacks, services and networks.
     pub control: ControlClient<InterceptedService<Channel, Freshness>>,
     /// Unlocks a locked manager.
     pub lock: LockClient<Channel>,
-    /// The node's images.
+    /// The image API.
     pub images: ImagesClient<Channel>,
     /// The node's containers.
     pub containers: ContainersClient<Channel>,
@@ -93,10 +93,10 @@ impl Client {
     }
 }
 
-/// How fresh answers have to be.
+/// Interceptor that sets the read consistency of requests.
 #[derive(Debug, Clone, Copy)]
 pub struct Freshness {
-    /// What the manager knows will do, even when it is cut off from the others.
+    /// Whether to accept a manager's local state even if it is partitioned from the other managers.
     pub stale: bool,
 }
 
@@ -109,7 +109,7 @@ impl Interceptor for Freshness {
     }
 }
 
-/// Messages may be as large as the largest listing of a large cluster.
+/// Maximum response size in bytes, sized for listings of a large cluster.
 const MAX_MESSAGE: usize = 256 << 20;
 
 /// Connects to the agent at `host`, a `unix://` URL.
@@ -121,7 +121,7 @@ pub async fn connect(host: &str, freshness: Freshness) -> Result<Client, Connect
     let Some(path) = host.strip_prefix("unix://").map(PathBuf::from) else {
         return Err(ConnectError::InvalidHost { host });
     };
-    // By hand, for a message that says what to do.
+    // Connect directly so that errors can include a remedy.
     let stream = UnixStream::connect(&path).await.map_err(|source| match source.kind() {
         ErrorKind::NotFound | ErrorKind::ConnectionRefused => ConnectError::NotRunning { host },
         ErrorKind::PermissionDenied => ConnectError::PermissionDenied { host },
@@ -130,7 +130,8 @@ pub async fn connect(host: &str, freshness: Freshness) -> Result<Client, Connect
     open(path, Some(stream), "http://agent".to_owned(), freshness).await
 }
 
-/// The address means nothing on the way, but may tell the agent whom a request is for. `first`: one that is connected.
+/// Opens a gRPC channel to the socket at `path`, reusing the connected stream `first` if given.
+/// `address` is not dialed; it only identifies the target node to the agent.
 async fn open(
     path: PathBuf,
     mut first: Option<UnixStream>,

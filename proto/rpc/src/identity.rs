@@ -27,10 +27,10 @@ pub enum IdentityError {
     #[error("cannot be parsed: {0}")]
     Malformed(X509Error),
     /// The subject lacks the named attribute.
-    #[error("names no {0}")]
+    #[error("has no {0} in its subject")]
     MissingAttribute(&'static str),
     /// The role is neither `manager` nor `worker`.
-    #[error("names an unknown role {0:?}")]
+    #[error("has an unknown role {0:?}")]
     UnknownRole(String),
     /// The common name is not a node ID.
     #[error("has an invalid node ID: {0}")]

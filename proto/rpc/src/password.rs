@@ -1,4 +1,4 @@
-//! Passwords as they are kept: hashed by PBKDF2 (RFC 8018, 5.2), in a text that says how:
+//! Password hashing with PBKDF2 (RFC 8018, 5.2). Hashes are stored as
 //! `$pbkdf2-sha256$i=600000$SALT$HASH`.
 
 use std::num::NonZeroU32;
@@ -8,12 +8,12 @@ use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 use ring::pbkdf2::{self, PBKDF2_HMAC_SHA256};
 
 const KIND: &str = "$pbkdf2-sha256$i=";
-/// As OWASP's "Password Storage Cheat Sheet" has it for this hash: a tenth of a second.
-const ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).expect("it is more");
-/// Whoever checks a password is not to be kept busy by the text.
+/// Iteration count recommended by the OWASP "Password Storage Cheat Sheet". Takes about 100 ms.
+const ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).expect("the constant is nonzero");
+/// Maximum accepted iteration count, so that a crafted hash cannot cause a denial of service.
 const MOST_ROUNDS: u32 = 10_000_000;
 
-/// A password as it is kept. The salt is random, and of this one alone.
+/// Hashes a password for storage. `salt` must be random and unique to this password.
 #[must_use]
 pub fn hash(password: &str, salt: [u8; 16]) -> String {
     let mut hash = [0; 32];
@@ -21,14 +21,15 @@ pub fn hash(password: &str, salt: [u8; 16]) -> String {
     format!("{KIND}{ROUNDS}${}${}", BASE64.encode(salt), BASE64.encode(hash))
 }
 
-/// Whether a password is the one that is kept so. Takes as long as making the text did, also when it is not.
+/// Verifies a password against a stored hash. Takes as long as hashing, whether or not the password
+/// matches.
 #[must_use]
 pub fn is(password: &str, kept: &str) -> bool {
     let Some((rounds, salt, hash)) = read(kept) else { return false };
     pbkdf2::verify(PBKDF2_HMAC_SHA256, rounds, &salt, password.as_bytes(), &hash).is_ok()
 }
 
-/// Rounds, salt and hash.
+/// Parses a stored hash into its iteration count, salt and hash bytes.
 fn read(kept: &str) -> Option<(NonZeroU32, Vec<u8>, Vec<u8>)> {
     let mut parts = kept.strip_prefix(KIND)?.split('$');
     let rounds =
@@ -42,14 +43,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_is_known_again_and_no_other() {
+    fn verifies_only_matching_password() {
         let kept = hash("s3cret", [7; 16]);
         assert!(is("s3cret", &kept) && !is("s3cre", &kept) && !is("", &kept));
         assert_ne!(kept, hash("s3cret", [8; 16]));
     }
 
     #[test]
-    fn a_text_that_is_none_is_no_password() {
+    fn malformed_hash_never_verifies() {
         let kept = hash("", [7; 16]);
         for wrong in ["", "$pbkdf2-sha256$i=1$$", &kept[..kept.len() - 2], &format!("{kept}$")] {
             assert!(!is("", wrong), "{wrong}");

@@ -1,14 +1,15 @@
-//! What a node is told in its session.
+//! Decoding of the assignments that a node receives in its session.
 
 use prost::{DecodeError, Message as _};
 
 use crate::v1::{AssignmentChange, Assignments};
 
 impl Assignments {
-    /// The same with all changes in one list: those too that came as they were written for many nodes.
+    /// Decodes the pre-encoded `shared` changes and appends them to `changes`.
     ///
     /// # Errors
-    /// One of them can't be read.
+    ///
+    /// Returns an error if a shared change cannot be decoded.
     pub fn unpacked(mut self) -> Result<Self, DecodeError> {
         for change in std::mem::take(&mut self.shared) {
             self.changes.push(AssignmentChange::decode(change)?);

@@ -1,4 +1,4 @@
-//! Logins at registries and secrets of builds, as far as they may be seen.
+//! `Debug` implementations that redact registry credentials and build secrets.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use crate::v1::{BuildSecret, RegistryLogin};
 
 impl fmt::Debug for RegistryLogin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "RegistryLogin({:?} at {:?}, …)", self.username, self.registry)
+        write!(f, "RegistryAuth({:?} at {:?}, …)", self.username, self.registry)
     }
 }
 
@@ -21,7 +21,7 @@ mod tests {
     use crate::v1::{PullImageRequest, RegistryLogin};
 
     #[test]
-    fn a_request_that_is_logged_tells_no_password() {
+    fn debug_output_redacts_credentials() {
         let login = RegistryLogin {
             registry: "registry.lan".to_owned(),
             username: "ann".to_owned(),

@@ -1,18 +1,18 @@
-//! Ids of cluster objects: 127 random bits, written as 25 characters of base 36 as in Swarm.
+//! IDs of cluster objects: 127 random bits, encoded as 25 base-36 characters as in Swarm.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// Characters of an id in its text form; 36^25 holds 128 bits.
+/// Length of an encoded ID. 25 base-36 digits hold 128 bits.
 pub const ID_LENGTH: usize = 25;
 
 const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 
-/// A text that is not an id.
+/// Error returned when a string is not a valid ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not an id: want {ID_LENGTH} characters of 0-9 and a-z")]
+#[error("invalid ID {text:?}: expected {ID_LENGTH} characters from 0-9 and a-z")]
 pub struct IdError {
-    /// The text as given.
+    /// The invalid input.
     pub text: String,
 }
 
@@ -47,20 +47,21 @@ macro_rules! ids {
         pub struct $name(u128);
 
         impl $name {
-            /// A new one. It begins with a digit, so that no beginning of it is a name such as `db`: a task that ends
-            /// again and again would come by that one, and get what is meant for a container which is not there.
+            /// Creates an ID from random bits. The ID always starts with a digit, so a name such as
+            /// `db` never matches it as a prefix. Otherwise a crash-looping task would eventually
+            /// get such an ID and receive commands meant for a missing container.
             #[must_use]
             pub const fn from_random(bits: u128) -> Self {
                 Self(bits & (u128::MAX >> 1))
             }
 
-            /// The id made of these bits.
+            /// Creates an ID from its raw bits.
             #[must_use]
             pub const fn from_bits(bits: u128) -> Self {
                 Self(bits)
             }
 
-            /// The bits that the id was made of.
+            /// Returns the raw bits of the ID.
             #[must_use]
             pub const fn bits(self) -> u128 {
                 self.0
@@ -90,19 +91,19 @@ macro_rules! ids {
 }
 
 ids! {
-    /// Names a node; also in its certificate.
+    /// ID of a node. Also appears in the node's certificate.
     NodeId
-    /// Names a service.
+    /// ID of a service.
     ServiceId
-    /// Names a task: one attempt to run one container.
+    /// ID of a task: one attempt to run one container.
     TaskId
-    /// Names a network.
+    /// ID of a network.
     NetworkId
-    /// Names a stack.
+    /// ID of a stack.
     StackId
-    /// Names a version of a secret or config.
+    /// ID of one version of a payload, such as a secret or config.
     PayloadId
-    /// Names a single container of a node.
+    /// ID of a standalone container.
     ContainerId
 }
 
@@ -111,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_read_back_as_written() {
+    fn ids_round_trip_through_strings() {
         for bits in [0, 1, 35, 36, u128::from(u64::MAX), u128::MAX] {
             let id = TaskId::from_bits(bits);
             let text = id.to_string();
@@ -121,12 +122,12 @@ mod tests {
     }
 
     #[test]
-    fn no_new_id_begins_with_a_letter() {
+    fn random_ids_start_with_digit() {
         assert!(TaskId::from_random(u128::MAX).to_string().starts_with('7'));
     }
 
     #[test]
-    fn what_is_no_id_is_refused() {
+    fn rejects_invalid_ids() {
         for text in [
             "",
             "abc",

@@ -1,4 +1,4 @@
-//! What the task states mean for those who compare them.
+//! Task state predicates and `Display` implementations for protobuf enums.
 
 use std::fmt;
 
@@ -8,13 +8,13 @@ use crate::v1::{
 };
 
 impl TaskState {
-    /// The container is gone and will not come back under this task.
+    /// Returns whether the task has stopped and will never run again.
     #[must_use]
     pub const fn is_terminal(self) -> bool {
         self as i32 > Self::Running as i32
     }
 
-    /// Ended without having been asked to.
+    /// Returns whether the task failed, was rejected or was orphaned.
     #[must_use]
     pub const fn is_failure(self) -> bool {
         matches!(self, Self::Failed | Self::Rejected | Self::Orphaned)
@@ -73,7 +73,7 @@ impl fmt::Display for PayloadKind {
             Self::Config => "config",
             Self::Files => "files",
             Self::Login => "login",
-            Self::ServiceLogin => "service's login",
+            Self::ServiceLogin => "service credentials",
             Self::RegistryUser => "registry-user",
             Self::Manifest => "manifest",
             Self::Tag => "tag",

@@ -1,23 +1,23 @@
-//! Between protobuf's times and the standard library's. Every message can be converted, whoever wrote
-//! it: what is out of range becomes the end of the range. Both ranges are so small beside the standard
-//! library's that sums of what comes out of here don't overflow.
+//! Infallible conversions between protobuf and standard library time types. Out-of-range values are
+//! clamped, so untrusted input is safe. The ranges are small enough that adding converted values
+//! does not overflow.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::{ProtoDuration, Timestamp};
 
-/// The last second that a `Timestamp` may have, of the year 9999 (timestamp.proto).
+/// Maximum seconds in a `Timestamp`: the end of the year 9999 (timestamp.proto).
 const LAST_SECOND: u64 = 253_402_300_799;
-/// The most seconds that a `Duration` may have, some 10,000 years (duration.proto).
+/// Maximum seconds in a `Duration`: about 10,000 years (duration.proto).
 const MOST_SECONDS: u64 = 315_576_000_000;
 
-/// Of both; a part of a second that is none counts as the nearest that is.
+/// Builds a duration, clamping `seconds` and `nanos` to their valid ranges.
 fn within(seconds: i64, nanos: i32, most: u64) -> Duration {
     let seconds = u64::try_from(seconds).unwrap_or(0).min(most);
     Duration::new(seconds, u32::try_from(nanos).unwrap_or(0).min(999_999_999))
 }
 
-/// Times before 1970 become 1970: no event of a cluster is older. Those after 9999 become its end.
+/// Converts a system time to a timestamp, clamped to the years 1970 to 9999.
 #[must_use]
 pub fn timestamp(time: SystemTime) -> Timestamp {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -25,26 +25,27 @@ pub fn timestamp(time: SystemTime) -> Timestamp {
     Timestamp { seconds, nanos: since.subsec_nanos() as i32 }
 }
 
-/// From 1970 to the end of the year 9999; other times become the nearer end.
+/// Converts a timestamp to a system time, clamped to the years 1970 to 9999.
 #[must_use]
 pub fn system_time(stamp: &Timestamp) -> SystemTime {
     UNIX_EPOCH + within(stamp.seconds, stamp.nanos, LAST_SECOND)
 }
 
-/// How far two times are apart, whichever of them is the earlier one: clocks of hosts differ, and are set.
+/// Returns the absolute difference between two times. Either may be earlier, because clocks are
+/// skewed and can be adjusted.
 #[must_use]
 pub fn apart(one: SystemTime, other: SystemTime) -> Duration {
     one.duration_since(other).unwrap_or_else(|earlier| earlier.duration())
 }
 
-/// Durations of more than 10,000 years are cut to that.
+/// Converts a duration to protobuf, capped at 10,000 years.
 #[must_use]
 pub fn proto_duration(duration: Duration) -> ProtoDuration {
     let seconds = duration.as_secs().min(MOST_SECONDS) as i64;
     ProtoDuration { seconds, nanos: duration.subsec_nanos() as i32 }
 }
 
-/// From zero to 10,000 years; others become the nearer end.
+/// Converts a protobuf duration, clamped to between zero and 10,000 years.
 #[must_use]
 pub fn std_duration(duration: &ProtoDuration) -> Duration {
     within(duration.seconds, duration.nanos, MOST_SECONDS)
@@ -58,13 +59,13 @@ mod tests {
     const NANOS: [i32; 5] = [i32::MIN, -1, 0, 999_999_999, i32::MAX];
 
     #[test]
-    fn every_time_and_duration_can_be_converted_and_added_up() {
+    fn extreme_values_convert_and_add_without_overflow() {
         let all = SECONDS.into_iter().flat_map(|seconds| NANOS.map(|nanos| (seconds, nanos)));
         for (seconds, nanos) in all {
             let time = system_time(&Timestamp { seconds, nanos });
             let duration = std_duration(&ProtoDuration { seconds, nanos });
             assert!(time >= UNIX_EPOCH);
-            // As whoever reads them does.
+            // Callers do the same arithmetic.
             let later = time + duration + duration;
             assert!(later >= time);
             let now = std::time::Instant::now();
@@ -76,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proper_time_is_what_it_was() {
+    fn valid_timestamp_round_trips() {
         let stamp = Timestamp { seconds: 1_800_000_000, nanos: 5 };
         assert_eq!(timestamp(system_time(&stamp)), stamp);
         assert_eq!(proto_duration(Duration::MAX).seconds, MOST_SECONDS as i64);

@@ -13,7 +13,7 @@ impl ::prost::Name for GetRootRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetRootResponse {
-    /// The one that join tokens pin.
+    /// Root CA certificate pinned by the join tokens.
     #[prost(string, tag = "1")]
     pub root_pem: ::prost::alloc::string::String,
 }
@@ -29,22 +29,22 @@ impl ::prost::Name for GetRootResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IssueCertificateRequest {
-    /// Empty: the node renews the certificate that it shows.
+    /// Join token. Empty when renewing the presented client certificate.
     #[prost(string, tag = "1")]
     pub token: ::prost::alloc::string::String,
-    /// PKCS #10, PEM: the public key. Names in it are ignored.
+    /// PEM-encoded PKCS #10 request. Only the public key is used; names are ignored.
     #[prost(string, tag = "2")]
     pub csr_pem: ::prost::alloc::string::String,
-    /// New nodes alone.
+    /// Node name. Only used when joining.
     #[prost(string, tag = "3")]
     pub node_name: ::prost::alloc::string::String,
-    /// The node's clock: certificates mean nothing to one that is far off.
+    /// The node's current time, used to detect clock skew that would break certificate validation.
     #[prost(message, optional, tag = "4")]
     pub now: ::core::option::Option<::prost_types::Timestamp>,
-    /// Of the protocol between nodes.
+    /// Version of the node-to-node protocol.
     #[prost(uint32, tag = "5")]
     pub protocol: u32,
-    /// Where a new node is to be found.
+    /// Advertised address of a joining node.
     #[prost(string, tag = "6")]
     pub address: ::prost::alloc::string::String,
 }
@@ -62,18 +62,18 @@ impl ::prost::Name for IssueCertificateRequest {
 pub struct IssueCertificateResponse {
     #[prost(string, tag = "1")]
     pub certificate_pem: ::prost::alloc::string::String,
-    /// All roots to trust, one after the other. The certificate is of the last.
+    /// PEM bundle of all trusted root CAs. The last root signed the certificate.
     #[prost(string, tag = "2")]
     pub root_pem: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub node_id: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
     pub cluster_id: ::prost::alloc::string::String,
-    /// A manager's number among the managers.
+    /// Raft member ID, if the node is a manager.
     #[prost(uint64, tag = "5")]
     pub raft_id: u64,
-    /// The cluster's, as ClusterState has it: a manager takes no other part from managers
-    /// of an earlier one.
+    /// Cluster epoch (see ClusterState). A manager does not accept a role change from managers of an
+    /// earlier epoch.
     #[prost(uint64, tag = "6")]
     pub epoch: u64,
 }
@@ -98,7 +98,7 @@ pub mod node_ca_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Served on the nodes' port. Whoever asks need not show a certificate.
+    /// Cluster certificate authority. Served on the cluster port; no client certificate is required.
     #[derive(Debug, Clone)]
     pub struct NodeCaClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -179,8 +179,8 @@ pub mod node_ca_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// The cluster's root certificate. Who asks does not know it yet, and so can't
-        /// trust the answer: it compares the digest with the one in its token.
+        /// Returns the root CA certificate. A joining node cannot authenticate the server yet, so it must
+        /// check the certificate against the digest in its join token.
         pub async fn get_root(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRootRequest>,
@@ -202,7 +202,8 @@ pub mod node_ca_client {
             req.extensions_mut().insert(GrpcMethod::new("shoal.v1.NodeCa", "GetRoot"));
             self.inner.unary(req, path, codec).await
         }
-        /// A certificate for a new node that has a token, or for one that shows its old.
+        /// Issues a certificate to a new node with a join token, or to an existing node that presents its
+        /// current certificate.
         pub async fn issue_certificate(
             &mut self,
             request: impl tonic::IntoRequest<super::IssueCertificateRequest>,
@@ -242,13 +243,14 @@ pub mod node_ca_server {
     /// Generated trait containing gRPC methods that should be implemented for use with NodeCaServer.
     #[async_trait]
     pub trait NodeCa: std::marker::Send + std::marker::Sync + 'static {
-        /// The cluster's root certificate. Who asks does not know it yet, and so can't
-        /// trust the answer: it compares the digest with the one in its token.
+        /// Returns the root CA certificate. A joining node cannot authenticate the server yet, so it must
+        /// check the certificate against the digest in its join token.
         async fn get_root(
             &self,
             request: tonic::Request<super::GetRootRequest>,
         ) -> std::result::Result<tonic::Response<super::GetRootResponse>, tonic::Status>;
-        /// A certificate for a new node that has a token, or for one that shows its old.
+        /// Issues a certificate to a new node with a join token, or to an existing node that presents its
+        /// current certificate.
         async fn issue_certificate(
             &self,
             request: tonic::Request<super::IssueCertificateRequest>,
@@ -257,7 +259,7 @@ pub mod node_ca_server {
             tonic::Status,
         >;
     }
-    /// Served on the nodes' port. Whoever asks need not show a certificate.
+    /// Cluster certificate authority. Served on the cluster port; no client certificate is required.
     #[derive(Debug)]
     pub struct NodeCaServer<T> {
         inner: Arc<T>,
@@ -545,19 +547,19 @@ impl ErrorReason {
         }
     }
 }
-/// Kept by the store for every object.
+/// Metadata that the store maintains for every object.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Meta {
-    /// Raft index of the last change that the managers made; an agent's report of
-    /// a task's status does not count. 0 before the first commit.
+    /// Raft index of the last change by the managers, or 0 before the first commit. Task status
+    /// reports do not change it.
     #[prost(uint64, tag = "1")]
     pub version: u64,
     #[prost(message, optional, tag = "2")]
     pub created_at: ::core::option::Option<::prost_types::Timestamp>,
     #[prost(message, optional, tag = "3")]
     pub updated_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Raft index of the first commit: objects came in this order, whatever the clocks of
-    /// managers say. 0 before it.
+    /// Raft index at which the object was created, or 0 before the first commit. Orders objects
+    /// independently of the managers' clocks.
     #[prost(uint64, tag = "4")]
     pub created_version: u64,
 }
@@ -573,12 +575,12 @@ impl ::prost::Name for Meta {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Platform {
-    /// Names as in OCI images: "amd64", "arm64".
+    /// CPU architecture as named in OCI images, such as "amd64" or "arm64".
     #[prost(string, tag = "1")]
     pub architecture: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub os: ::prost::alloc::string::String,
-    /// "v6", "v7" of arm, "v2" and up of amd64; empty: the usual one.
+    /// CPU variant, such as "v7" for arm or "v2" for amd64. Empty for the default.
     #[prost(string, tag = "3")]
     pub variant: ::prost::alloc::string::String,
 }
@@ -599,7 +601,7 @@ pub struct Resources {
     pub nano_cpus: i64,
     #[prost(int64, tag = "2")]
     pub memory_bytes: i64,
-    /// 0 where it is not limited.
+    /// Number of PIDs, or 0 for unlimited.
     #[prost(int64, tag = "3")]
     pub pids: i64,
 }
@@ -613,16 +615,16 @@ impl ::prost::Name for Resources {
         "/shoal.v1.Resources".into()
     }
 }
-/// What a node has, or a task holds, of one kind of things that only people know
-/// the meaning of, such as GPUs: so many, or each with a name.
+/// A user-defined resource, such as GPUs, that a node offers or a task holds. Either a count or a
+/// set of named instances.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GenericResource {
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
-    /// 0 when they have names.
+    /// Number of units, or 0 for a named resource.
     #[prost(uint64, tag = "2")]
     pub count: u64,
-    /// One is held by one slot at a time.
+    /// Named instances. Each is held by at most one slot at a time.
     #[prost(string, repeated, tag = "3")]
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -636,7 +638,7 @@ impl ::prost::Name for GenericResource {
         "/shoal.v1.GenericResource".into()
     }
 }
-/// So much of a kind of generic resource for one task.
+/// Amount of a generic resource to reserve for each task.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GenericReservation {
     #[prost(string, tag = "1")]
@@ -654,7 +656,7 @@ impl ::prost::Name for GenericReservation {
         "/shoal.v1.GenericReservation".into()
     }
 }
-/// What an agent says of its host each time it opens a session.
+/// Host information that an agent reports when it opens a session.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeDescription {
     #[prost(string, tag = "1")]
@@ -669,15 +671,15 @@ pub struct NodeDescription {
     pub kernel_version: ::prost::alloc::string::String,
     #[prost(string, tag = "6")]
     pub operating_system: ::prost::alloc::string::String,
-    /// CIDRs routed on the host and not made by Shoal; no network gets an
-    /// address range that overlaps one of them.
+    /// CIDRs of host routes that Shoal did not create. Networks are never allocated a subnet that
+    /// overlaps them.
     #[prost(string, repeated, tag = "7")]
     pub host_routes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Digests of the root certificates that it trusts: SHA-256, hexadecimal. Its own
-    /// certificate is of the last.
+    /// Hex SHA-256 digests of the root CAs that the node trusts. The last root signed the node's
+    /// certificate.
     #[prost(string, repeated, tag = "9")]
     pub trusted_roots: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// As the agent was told; each kind once.
+    /// Generic resources configured on the agent, one entry per kind.
     #[prost(message, repeated, tag = "8")]
     pub generic_resources: ::prost::alloc::vec::Vec<GenericResource>,
     /// Named volumes that the node has.
@@ -730,20 +732,20 @@ pub struct NodeStatus {
     pub state: i32,
     #[prost(string, tag = "2")]
     pub message: ::prost::alloc::string::String,
-    /// Address other nodes reach this one at.
+    /// Address at which other nodes reach this node.
     #[prost(string, tag = "3")]
     pub address: ::prost::alloc::string::String,
-    /// When its state last changed, by the leader's clock.
+    /// Time of the last state change, by the leader's clock.
     #[prost(message, optional, tag = "4")]
     pub changed_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// How often it was lost lately; nodes that come and go get no new tasks until
-    /// they have stayed for a while.
+    /// Number of times the node went down recently. A flapping node gets no new tasks until it has
+    /// been stable for a while.
     #[prost(uint32, tag = "5")]
     pub losses: u32,
     /// Why the node accepts no new tasks although it is ready. Unset if it accepts tasks.
     #[prost(message, optional, tag = "6")]
     pub unschedulable_reason: ::core::option::Option<UnschedulableReason>,
-    /// Published ports that do not lead to their services there.
+    /// Published ports that this node cannot forward to their services.
     #[prost(message, repeated, tag = "7")]
     pub taken_ports: ::prost::alloc::vec::Vec<TakenPort>,
 }
@@ -776,17 +778,18 @@ impl ::prost::Name for UnschedulableReason {
         "/shoal.v1.UnschedulableReason".into()
     }
 }
-/// A published port of a node's that somebody else has.
+/// A published port that is already in use on a node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TakenPort {
     #[prost(uint32, tag = "1")]
     pub port: u32,
     #[prost(enumeration = "PortProtocol", tag = "2")]
     pub protocol: i32,
-    /// As in "nginx (pid 4711, nginx.service) at 0.0.0.0:80"; empty: nobody knows.
+    /// Process using the port, such as "nginx (pid 4711, nginx.service) at 0.0.0.0:80". Empty if
+    /// unknown.
     #[prost(string, tag = "3")]
     pub holder: ::prost::alloc::string::String,
-    /// On the node's loopback alone: clients from elsewhere find the service.
+    /// Whether the conflict is only on loopback, so that external clients still reach the service.
     #[prost(bool, tag = "4")]
     pub loopback: bool,
 }
@@ -812,18 +815,17 @@ pub struct Node {
     pub description: ::core::option::Option<NodeDescription>,
     #[prost(message, optional, tag = "5")]
     pub status: ::core::option::Option<NodeStatus>,
-    /// Filled in by the control API: is this manager the raft leader.
+    /// Whether this node is the Raft leader. Filled in by the control API.
     #[prost(bool, tag = "6")]
     pub leader: bool,
-    /// Its number among the managers; 0 for a worker. A node that becomes a manager
-    /// again gets another.
+    /// Raft member ID, or 0 for a worker. A node gets a new ID each time it is promoted.
     #[prost(uint64, tag = "7")]
     pub raft_id: u64,
-    /// Filled in by the control API.
+    /// Status in the Raft group. Filled in by the control API.
     #[prost(enumeration = "ManagerState", tag = "8")]
     pub manager: i32,
-    /// Filled in by the control API: what is kept free for its tasks, and what is left for
-    /// others. Of pids there are as many as one likes where the host has no bound.
+    /// Resources reserved by the node's tasks; `free` is the remainder. Filled in by the control API.
+    /// Free PIDs are unlimited if the host has no PID limit.
     #[prost(message, optional, tag = "9")]
     pub reserved: ::core::option::Option<Resources>,
     #[prost(message, optional, tag = "10")]
@@ -841,26 +843,26 @@ impl ::prost::Name for Node {
         "/shoal.v1.Node".into()
     }
 }
-/// What operators decide of the cluster as a whole.
+/// Cluster-wide settings.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClusterSpec {
-    /// Without a word of a node for this long, it is down. Unset: 3 s.
+    /// Heartbeat timeout after which a node is marked down. Defaults to 3 s.
     #[prost(message, optional, tag = "1")]
     pub node_down_after: ::core::option::Option<::prost_types::Duration>,
-    /// How long nodes' certificates are good for. Unset: 90 days.
+    /// Validity period of node certificates. Defaults to 90 days.
     #[prost(message, optional, tag = "2")]
     pub certificate_validity: ::core::option::Option<::prost_types::Duration>,
-    /// A manager that was stopped needs the unlock key to start again.
+    /// Whether a stopped manager needs the unlock key to start again.
     #[prost(bool, tag = "3")]
     pub autolock: bool,
-    /// How long a node that no manager reaches goes on with tasks of services that
-    /// ask for fencing. Unset: 10 s.
+    /// How long a node that has lost contact with the managers keeps running fenced tasks. Defaults to
+    /// 10 s.
     #[prost(message, optional, tag = "4")]
     pub fencing_lease: ::core::option::Option<::prost_types::Duration>,
-    /// Move tasks to nodes that come or return, so that services are spread evenly.
+    /// Move tasks to nodes that join or recover, so that services are spread evenly.
     #[prost(bool, tag = "5")]
     pub rebalance: bool,
-    /// At the most one task is moved in this time. Unset: 10 s.
+    /// Minimum interval between task moves during rebalancing. Defaults to 10 s.
     #[prost(message, optional, tag = "6")]
     pub rebalance_interval: ::core::option::Option<::prost_types::Duration>,
 }
@@ -874,18 +876,18 @@ impl ::prost::Name for ClusterSpec {
         "/shoal.v1.ClusterSpec".into()
     }
 }
-/// Whom to be at a registry. Its debug form has no secret.
+/// Registry credentials. The debug output redacts secrets.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RegistryLogin {
-    /// As in image names: "docker.io", "registry.lan:5000".
+    /// Registry host as written in image names, such as "docker.io" or "registry.lan:5000".
     #[prost(string, tag = "1")]
     pub registry: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub username: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub password: ::prost::alloc::string::String,
-    /// What the registry's token service has given out for a name and password, in their place.
+    /// Token issued by the registry's token service, used instead of the username and password.
     #[prost(string, tag = "4")]
     pub identity_token: ::prost::alloc::string::String,
 }
@@ -899,10 +901,10 @@ impl ::prost::Name for RegistryLogin {
         "/shoal.v1.RegistryLogin".into()
     }
 }
-/// A file, or a folder with all that is in it, as it was where it came from.
+/// A snapshot of a file or directory tree.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FileTree {
-    /// Folders before what is in them.
+    /// Entries, with each directory before its contents.
     #[prost(message, repeated, tag = "1")]
     pub entries: ::prost::alloc::vec::Vec<FileEntry>,
 }
@@ -918,10 +920,10 @@ impl ::prost::Name for FileTree {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FileEntry {
-    /// From the tree's root, which has an empty one. Names are bytes.
+    /// Path relative to the tree's root, as raw bytes. Empty for the root itself.
     #[prost(bytes = "vec", tag = "1")]
     pub path: ::prost::alloc::vec::Vec<u8>,
-    /// Without the kind of file.
+    /// Permission bits, without the file type.
     #[prost(uint32, tag = "2")]
     pub mode: u32,
     #[prost(uint32, tag = "3")]
@@ -930,18 +932,18 @@ pub struct FileEntry {
     pub gid: u32,
     #[prost(message, optional, tag = "5")]
     pub modified_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Neither is set of a folder.
+    /// File contents or symlink target. Unset for a directory.
     #[prost(oneof = "file_entry::Content", tags = "6, 7")]
     pub content: ::core::option::Option<file_entry::Content>,
 }
 /// Nested message and enum types in `FileEntry`.
 pub mod file_entry {
-    /// Neither is set of a folder.
+    /// File contents or symlink target. Unset for a directory.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Content {
         #[prost(bytes, tag = "6")]
         Data(::prost::alloc::vec::Vec<u8>),
-        /// Where a symbolic link leads.
+        /// Symlink target.
         #[prost(bytes, tag = "7")]
         Link(::prost::alloc::vec::Vec<u8>),
     }
@@ -960,7 +962,7 @@ impl ::prost::Name for FileEntry {
 pub struct PayloadSpec {
     #[prost(enumeration = "PayloadKind", tag = "1")]
     pub kind: i32,
-    /// Unique among the secrets, or configs, of the cluster; STACK_NAME for a stack's.
+    /// Name, unique among payloads of the same kind. Has the form STACK_NAME in a stack.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     #[prost(btree_map = "string, string", tag = "3")]
@@ -968,7 +970,7 @@ pub struct PayloadSpec {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Placeholders as in Go templates are filled in for each task.
+    /// Whether the data is a Go-style template that is expanded for each task.
     #[prost(bool, tag = "4")]
     pub is_template: bool,
 }
@@ -982,7 +984,8 @@ impl ::prost::Name for PayloadSpec {
         "/shoal.v1.PayloadSpec".into()
     }
 }
-/// One version of a secret or config. Its data never change.
+/// One immutable version of a secret, config, project file tree, credential, or cluster registry
+/// user, manifest or tag.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Payload {
     #[prost(string, tag = "1")]
@@ -991,13 +994,13 @@ pub struct Payload {
     pub meta: ::core::option::Option<Meta>,
     #[prost(message, optional, tag = "3")]
     pub spec: ::core::option::Option<PayloadSpec>,
-    /// Counts the versions under its name, from 1.
+    /// Version number among payloads with this name, starting at 1.
     #[prost(uint64, tag = "4")]
     pub number: u64,
-    /// Left out where a secret is shown.
+    /// Payload contents. Omitted for secrets in API responses.
     #[prost(bytes = "vec", tag = "5")]
     pub data: ::prost::alloc::vec::Vec<u8>,
-    /// Empty for one of no stack.
+    /// ID of the owning stack, if any.
     #[prost(string, tag = "6")]
     pub stack_id: ::prost::alloc::string::String,
 }
@@ -1011,7 +1014,7 @@ impl ::prost::Name for Payload {
         "/shoal.v1.Payload".into()
     }
 }
-/// How a task is given a secret or config.
+/// Specifies how a secret or config is exposed to a task.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PayloadReference {
     #[prost(enumeration = "PayloadKind", tag = "1")]
@@ -1020,22 +1023,22 @@ pub struct PayloadReference {
     pub payload_id: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub name: ::prost::alloc::string::String,
-    /// Path of the file; a relative one is in /run/secrets for secrets, in / for
-    /// configs. Empty with env.
+    /// File path in the container. Relative paths are resolved against /run/secrets for secrets and /
+    /// for configs. Empty if `env` is set.
     #[prost(string, tag = "4")]
     pub target: ::prost::alloc::string::String,
-    /// Unset: the container's user, and its group.
+    /// File owner. The UID and GID default to those of the container's user.
     #[prost(uint32, optional, tag = "5")]
     pub uid: ::core::option::Option<u32>,
     #[prost(uint32, optional, tag = "6")]
     pub gid: ::core::option::Option<u32>,
-    /// 0: 0444.
+    /// File mode, or 0 for the default of 0444.
     #[prost(uint32, tag = "7")]
     pub mode: u32,
-    /// Configs only: the variable to set instead of a file.
+    /// Environment variable to set instead of creating a file. Configs only.
     #[prost(string, tag = "8")]
     pub env: ::prost::alloc::string::String,
-    /// Files only: each task has a copy that it may write to.
+    /// Give each task its own writable copy. Project files only.
     #[prost(bool, tag = "9")]
     pub writable: bool,
 }
@@ -1060,43 +1063,43 @@ pub struct Mount {
     pub target: ::prost::alloc::string::String,
     #[prost(bool, tag = "4")]
     pub read_only: bool,
-    /// tmpfs only; 0 means the kernel's default.
+    /// Size of a tmpfs mount in bytes, or 0 for the kernel default.
     #[prost(int64, tag = "5")]
     pub tmpfs_size_bytes: i64,
     #[prost(uint32, tag = "6")]
     pub tmpfs_mode: u32,
-    /// bind only: make the directory when it is missing.
+    /// Create the host directory if it does not exist. Bind mounts only.
     #[prost(bool, tag = "7")]
     pub create_host_path: bool,
-    /// bind only: private, rprivate, shared, rshared, slave, rslave; empty: rprivate.
+    /// Bind propagation: private, rprivate (default), shared, rshared, slave or rslave.
     #[prost(string, tag = "8")]
     pub propagation: ::prost::alloc::string::String,
     /// volume only: do not copy the image's files into a new volume.
     #[prost(bool, tag = "9")]
     pub no_copy: bool,
-    /// volume only: a task may go to a node that does not have the volume, and gets
-    /// an empty one there, also when another node has it.
+    /// Allow scheduling on a node that lacks the volume, even if another node has it. The task then
+    /// starts with an empty volume. Volume mounts only.
     #[prost(bool, tag = "10")]
     pub movable: bool,
-    /// volume and image only: the folder or file in it that is mounted; empty: all of it.
+    /// Path within the volume or image to mount. Empty to mount its root.
     #[prost(string, tag = "11")]
     pub subpath: ::prost::alloc::string::String,
-    /// volume only: what it is made with where it is not there yet. Other options than it has
-    /// take their place where that loses nothing.
+    /// Options for creating the volume. They replace an existing volume's options if that loses no
+    /// data. Volume mounts only.
     #[prost(message, optional, tag = "12")]
     pub volume: ::core::option::Option<VolumeOptions>,
-    /// volume only: one that was made elsewhere; it is not made.
+    /// Whether the volume must already exist instead of being created. Volume mounts only.
     #[prost(bool, tag = "13")]
     pub external: bool,
-    /// bind only, of the host's mounts below the path: "disabled": they are not there; "writable":
-    /// they stay as they are under a read-only one; empty: they are there, and read-only with it.
+    /// Handling of submounts in a bind mount. "disabled" excludes them, and "writable" leaves them
+    /// writable under a read-only mount. By default they are included and inherit `read_only`.
     #[prost(string, tag = "14")]
     pub recursive: ::prost::alloc::string::String,
-    /// tmpfs only, as mount(8) has them: "exec", "uid=1000".
+    /// tmpfs options as in mount(8), such as "exec" or "uid=1000".
     #[prost(string, repeated, tag = "15")]
     pub tmpfs_options: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// volume only: it is had because another container has it (--volumes-from). One without a name
-    /// then goes with the last of them; never with a container that has asked for it by its name.
+    /// Whether the volume is inherited through --volumes-from. An anonymous volume is removed with the
+    /// last container that shares it this way, but never with a container that mounts it by name.
     #[prost(bool, tag = "16")]
     pub taken_over: bool,
 }
@@ -1110,10 +1113,10 @@ impl ::prost::Name for Mount {
         "/shoal.v1.Mount".into()
     }
 }
-/// What a volume is made of; of a plain folder on its node where it has no options.
+/// Options and labels of a volume. Without options, a volume is a plain directory on its node.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeOptions {
-    /// "type", "device" and "o", as mount(8) has them.
+    /// Driver options "type", "device" and "o", as in mount(8).
     #[prost(btree_map = "string, string", tag = "1")]
     pub options: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -1124,7 +1127,7 @@ pub struct VolumeOptions {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Nothing is said of its options: it keeps those that it has.
+    /// Whether only labels are specified, so that an existing volume keeps its options.
     #[prost(bool, tag = "3")]
     pub labels_alone: bool,
 }
@@ -1140,8 +1143,8 @@ impl ::prost::Name for VolumeOptions {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HealthCheck {
-    /// As in Docker: \["NONE"\], \["CMD", argv...\] or \["CMD-SHELL", line\]; empty
-    /// inherits the image's.
+    /// Check command, as in Docker: \["NONE"\], \["CMD", argv...\] or \["CMD-SHELL", line\]. Inherited from
+    /// the image if empty.
     #[prost(string, repeated, tag = "1")]
     pub test: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, optional, tag = "2")]
@@ -1152,7 +1155,7 @@ pub struct HealthCheck {
     pub start_period: ::core::option::Option<::prost_types::Duration>,
     #[prost(message, optional, tag = "5")]
     pub start_interval: ::core::option::Option<::prost_types::Duration>,
-    /// 0 inherits the default of three.
+    /// Consecutive failures before the container is unhealthy, or 0 to inherit the default of 3.
     #[prost(uint32, tag = "6")]
     pub retries: u32,
 }
@@ -1191,7 +1194,7 @@ pub struct Device {
     pub host_path: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub container_path: ::prost::alloc::string::String,
-    /// Of "rwm"; empty: all.
+    /// Permissions, a subset of "rwm". Empty grants all.
     #[prost(string, tag = "3")]
     pub access: ::prost::alloc::string::String,
 }
@@ -1207,7 +1210,7 @@ impl ::prost::Name for Device {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeviceLimit {
-    /// On the host: /dev/sda
+    /// Host device path, such as /dev/sda.
     #[prost(string, tag = "1")]
     pub path: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
@@ -1225,7 +1228,7 @@ impl ::prost::Name for DeviceLimit {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BlockIo {
-    /// 10 to 1000; 0: the default.
+    /// Relative I/O weight from 10 to 1000, or 0 for the default.
     #[prost(uint32, tag = "1")]
     pub weight: u32,
     #[prost(message, repeated, tag = "2")]
@@ -1236,7 +1239,7 @@ pub struct BlockIo {
     pub read_operations: ::prost::alloc::vec::Vec<DeviceLimit>,
     #[prost(message, repeated, tag = "5")]
     pub write_operations: ::prost::alloc::vec::Vec<DeviceLimit>,
-    /// Weights of single devices, as `weight`.
+    /// Per-device weights, in the same range as `weight`.
     #[prost(message, repeated, tag = "6")]
     pub device_weights: ::prost::alloc::vec::Vec<DeviceLimit>,
 }
@@ -1252,10 +1255,10 @@ impl ::prost::Name for BlockIo {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ContainerLimits {
-    /// Bytes; 0: none.
+    /// Memory limit in bytes, or 0 for unlimited.
     #[prost(int64, tag = "1")]
     pub memory_bytes: i64,
-    /// Bytes of memory and swap together; -1: no limit of swap, 0: twice the memory.
+    /// Limit on memory plus swap in bytes. -1 allows unlimited swap; 0 means twice the memory limit.
     #[prost(int64, tag = "2")]
     pub memory_swap_bytes: i64,
     #[prost(int64, tag = "3")]
@@ -1264,7 +1267,7 @@ pub struct ContainerLimits {
     pub nano_cpus: i64,
     #[prost(uint64, tag = "5")]
     pub cpu_shares: u64,
-    /// Microseconds.
+    /// CFS quota in microseconds.
     #[prost(int64, tag = "6")]
     pub cpu_quota: i64,
     #[prost(uint64, tag = "7")]
@@ -1273,15 +1276,15 @@ pub struct ContainerLimits {
     pub cpuset_cpus: ::prost::alloc::string::String,
     #[prost(string, tag = "9")]
     pub cpuset_mems: ::prost::alloc::string::String,
-    /// 0: none.
+    /// Maximum number of PIDs, or 0 for unlimited.
     #[prost(int64, tag = "10")]
     pub pids: i64,
     #[prost(message, optional, tag = "11")]
     pub block_io: ::core::option::Option<BlockIo>,
-    /// cgroup v1 alone.
+    /// Disable the OOM killer. cgroup v1 only.
     #[prost(bool, tag = "12")]
     pub oom_kill_disable: bool,
-    /// How gladly its memory is swapped out, 0 to 100; unset: the node's. cgroup v1 alone.
+    /// Swappiness from 0 to 100. Defaults to the node's setting. cgroup v1 only.
     #[prost(uint32, optional, tag = "13")]
     pub memory_swappiness: ::core::option::Option<u32>,
 }
@@ -1297,10 +1300,10 @@ impl ::prost::Name for ContainerLimits {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LogDriver {
-    /// "json-file", "local", "journald", "none"; empty: json-file.
+    /// Driver name: "json-file" (default), "local", "journald" or "none".
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// "max-size", "max-file", "tag".
+    /// Driver options: "max-size", "max-file" and "tag".
     #[prost(btree_map = "string, string", tag = "2")]
     pub options: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -1317,15 +1320,15 @@ impl ::prost::Name for LogDriver {
         "/shoal.v1.LogDriver".into()
     }
 }
-/// A command that is run in a container beside its own.
+/// A lifecycle hook: a command executed inside a running container.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Hook {
     #[prost(string, repeated, tag = "1")]
     pub command: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// NAME=value, besides the container's own.
+    /// Additional environment variables, as NAME=value.
     #[prost(string, repeated, tag = "2")]
     pub env: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Empty: the container's.
+    /// User to run as. Defaults to the container's user.
     #[prost(string, tag = "3")]
     pub user: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
@@ -1343,8 +1346,8 @@ impl ::prost::Name for Hook {
         "/shoal.v1.Hook".into()
     }
 }
-/// All that a container can be asked to be, whoever asks: a single one, a service's task, a compose
-/// file. What it is not asked is left to its image, then to Docker's defaults.
+/// Container settings shared by standalone containers, service tasks and compose files. Unset fields
+/// fall back to the image, then to Docker's defaults.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ContainerSpec {
     #[prost(string, tag = "1")]
@@ -1359,7 +1362,7 @@ pub struct ContainerSpec {
     pub args: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "5")]
     pub set_args: bool,
-    /// NAME=value, or NAME alone to take away one of the image's.
+    /// Environment variables as NAME=value. A bare NAME unsets a variable from the image.
     #[prost(string, repeated, tag = "6")]
     pub env: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "7")]
@@ -1379,7 +1382,7 @@ pub struct ContainerSpec {
     pub healthcheck: ::core::option::Option<HealthCheck>,
     #[prost(string, tag = "13")]
     pub stop_signal: ::prost::alloc::string::String,
-    /// Unset: 10 s.
+    /// Time between the stop signal and SIGKILL. Defaults to 10 s.
     #[prost(message, optional, tag = "14")]
     pub stop_grace_period: ::core::option::Option<::prost_types::Duration>,
     #[prost(bool, tag = "15")]
@@ -1408,15 +1411,15 @@ pub struct ContainerSpec {
     /// NAME=IP lines for /etc/hosts.
     #[prost(string, repeated, tag = "25")]
     pub extra_hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Secrets and configs, for a service's.
+    /// Secrets and configs of a service's container.
     #[prost(message, repeated, tag = "26")]
     pub payloads: ::prost::alloc::vec::Vec<PayloadReference>,
     #[prost(message, optional, tag = "27")]
     pub limits: ::core::option::Option<ContainerLimits>,
-    /// Standard input stays open for those who attach.
+    /// Keep stdin open for attached clients.
     #[prost(bool, tag = "28")]
     pub open_stdin: bool,
-    /// Standard input ends with the first who brought some.
+    /// Close stdin when the first client attached to it disconnects.
     #[prost(bool, tag = "29")]
     pub stdin_once: bool,
     #[prost(message, optional, tag = "30")]
@@ -1425,68 +1428,66 @@ pub struct ContainerSpec {
     pub privileged: bool,
     #[prost(message, repeated, tag = "32")]
     pub devices: ::prost::alloc::vec::Vec<Device>,
-    /// "c 1:3 rwm"
+    /// Device cgroup rules, such as "c 1:3 rwm".
     #[prost(string, repeated, tag = "33")]
     pub device_cgroup_rules: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Names of CDI devices: "nvidia.com/gpu=all".
     #[prost(string, repeated, tag = "34")]
     pub cdi_devices: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// "seccomp=unconfined", "seccomp=" and a profile's JSON, "no-new-privileges",
+    /// Security options: "seccomp=unconfined", "seccomp=PROFILE_JSON", "no-new-privileges",
     /// "apparmor=PROFILE", "label=LABEL", "systempaths=unconfined".
     #[prost(string, repeated, tag = "35")]
     pub security: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// "": the networks that it is on; "host": its node's own; "none"; "container:ID";
-    /// "service:NAME": that of a task of the service, which it follows wherever that goes.
+    /// Network mode: "" (use the attached networks), "host", "none", "container:ID" or "service:NAME".
+    /// The last shares the namespace of a task of that service and is always co-located with it.
     #[prost(string, tag = "36")]
     pub network_mode: ::prost::alloc::string::String,
-    /// "", "private", "host", "container:ID", "service:NAME"; "" is the default.
+    /// PID namespace mode: "" (default), "private", "host", "container:ID" or "service:NAME".
     #[prost(string, tag = "37")]
     pub pid_mode: ::prost::alloc::string::String,
     #[prost(string, tag = "38")]
     pub ipc_mode: ::prost::alloc::string::String,
     #[prost(string, tag = "39")]
     pub uts_mode: ::prost::alloc::string::String,
-    /// "", "private", "host"
+    /// Cgroup namespace mode: "" (default), "private" or "host".
     #[prost(string, tag = "40")]
     pub cgroup_mode: ::prost::alloc::string::String,
-    /// "", "host", "remapped"
+    /// User namespace mode: "" (default), "host" or "remapped".
     #[prost(string, tag = "41")]
     pub userns_mode: ::prost::alloc::string::String,
-    /// Servers that its node asks for names that are none of the cluster's; none: the
-    /// node's own.
+    /// Upstream DNS servers for names outside the cluster. Defaults to the node's servers.
     #[prost(string, repeated, tag = "42")]
     pub dns: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Domains to search names in; none: the node's own, "." alone: none.
+    /// DNS search domains. Defaults to the node's domains; a single "." disables searching.
     #[prost(string, repeated, tag = "43")]
     pub dns_search: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Of resolv.conf(5); none: ndots:0.
+    /// Resolver options as in resolv.conf(5). Defaults to ndots:0.
     #[prost(string, repeated, tag = "44")]
     pub dns_options: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// -1000 to 1000; unset: the node's.
+    /// OOM score adjustment from -1000 to 1000. Inherited from the node if unset.
     #[prost(int32, optional, tag = "45")]
     pub oom_score_adj: ::core::option::Option<i32>,
     #[prost(string, tag = "46")]
     pub domainname: ::prost::alloc::string::String,
-    /// For the hooks that devices bring, and for those who look into it.
+    /// OCI annotations, passed to device hooks and shown by inspect.
     #[prost(btree_map = "string, string", tag = "50")]
     pub annotations: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// The control group that its own is made in, from the root of the hierarchies; empty:
-    /// the agent's.
+    /// Parent cgroup, relative to the hierarchy root. Defaults to the agent's cgroup parent.
     #[prost(string, tag = "51")]
     pub cgroup_parent: ::prost::alloc::string::String,
-    /// Run one after the other once it has started; one that fails ends it.
+    /// Hooks to run in order after the container starts. A failing hook stops the container.
     #[prost(message, repeated, tag = "52")]
     pub post_start: ::prost::alloc::vec::Vec<Hook>,
-    /// Run before it is told to stop; not when it ends by itself.
+    /// Hooks to run before the stop signal is sent. Not run if the container exits on its own.
     #[prost(message, repeated, tag = "53")]
     pub pre_stop: ::prost::alloc::vec::Vec<Hook>,
-    /// ALIAS=NAME: what it alone calls others by.
+    /// DNS aliases visible only to this container, as ALIAS=NAME.
     #[prost(string, repeated, tag = "54")]
     pub links: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What people call a service's container besides SERVICE.SLOT; no other service has it.
+    /// Custom name for a service's container, in addition to SERVICE.SLOT. Unique across services.
     #[prost(string, tag = "60")]
     pub name: ::prost::alloc::string::String,
 }
@@ -1504,11 +1505,11 @@ impl ::prost::Name for ContainerSpec {
 pub struct RestartPolicy {
     #[prost(enumeration = "RestartCondition", tag = "1")]
     pub condition: i32,
-    /// First wait; doubles with each failure in a row up to five minutes.
-    /// Unset: none for the first restart, then from one second up.
+    /// Initial restart delay, doubled after each consecutive failure up to five minutes. By default
+    /// the first restart is immediate and backoff starts at one second.
     #[prost(message, optional, tag = "2")]
     pub delay: ::core::option::Option<::prost_types::Duration>,
-    /// 0: no bound.
+    /// Maximum number of restarts, or 0 for unlimited.
     #[prost(uint32, tag = "3")]
     pub max_attempts: u32,
     #[prost(message, optional, tag = "4")]
@@ -1524,19 +1525,19 @@ impl ::prost::Name for RestartPolicy {
         "/shoal.v1.RestartPolicy".into()
     }
 }
-/// Near to, or away from, the tasks of a service.
+/// An affinity or anti-affinity to the tasks of a service.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Affinity {
-    /// Its full name; may be the service itself.
+    /// Full name of the target service, which may be this service.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    /// What is shared, as constraints name it: node.labels.zone. Empty: the node.
+    /// Topology key in constraint syntax, such as node.labels.zone. Defaults to the node itself.
     #[prost(string, tag = "2")]
     pub topology: ::prost::alloc::string::String,
-    /// Away from them.
+    /// Whether this is an anti-affinity.
     #[prost(bool, tag = "3")]
     pub anti: bool,
-    /// Only where it can be had.
+    /// Whether this is a preference rather than a requirement.
     #[prost(bool, tag = "4")]
     pub preferred: bool,
 }
@@ -1554,17 +1555,17 @@ impl ::prost::Name for Affinity {
 pub struct Placement {
     #[prost(string, repeated, tag = "1")]
     pub constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What to spread evenly over, as constraints name it; the first before the next.
+    /// Topology keys to spread tasks over, in constraint syntax and in order of precedence.
     #[prost(string, repeated, tag = "2")]
     pub spread: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// 0: no bound.
+    /// Maximum number of tasks per node, or 0 for unlimited.
     #[prost(uint64, tag = "3")]
     pub max_replicas_per_node: u64,
     #[prost(enumeration = "PlacementStrategy", tag = "4")]
     pub strategy: i32,
     #[prost(message, repeated, tag = "5")]
     pub affinities: ::prost::alloc::vec::Vec<Affinity>,
-    /// What the image runs on; empty: anything.
+    /// Platforms that the image supports. Empty allows any platform.
     #[prost(message, repeated, tag = "6")]
     pub platforms: ::prost::alloc::vec::Vec<Platform>,
 }
@@ -1578,22 +1579,22 @@ impl ::prost::Name for Placement {
         "/shoal.v1.Placement".into()
     }
 }
-/// An interface's own settings, where somebody cares.
+/// Optional settings for a container's network interface.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InterfaceSpec {
-    /// Empty: made of the address.
+    /// MAC address. Derived from the IP address if empty.
     #[prost(string, tag = "1")]
     pub mac_address: ::prost::alloc::string::String,
-    /// Empty: eth0 and so on.
+    /// Interface name. Defaults to eth0, eth1 and so on.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// The network with the highest has the default route; of equals the first.
+    /// Default route priority. The highest value wins; ties go to the first network.
     #[prost(sint32, tag = "3")]
     pub gateway_priority: i32,
-    /// Further addresses, which nobody else is told of.
+    /// Additional link-local addresses, which are not advertised to the cluster.
     #[prost(string, repeated, tag = "4")]
     pub link_local: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Kernel parameters in which IFNAME stands for its name.
+    /// Per-interface sysctls. IFNAME in a key is replaced with the interface name.
     #[prost(btree_map = "string, string", tag = "5")]
     pub sysctls: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -1610,18 +1611,18 @@ impl ::prost::Name for InterfaceSpec {
         "/shoal.v1.InterfaceSpec".into()
     }
 }
-/// A task's place on a network.
+/// A requested attachment to a network.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NetworkAttachmentSpec {
     #[prost(string, tag = "1")]
     pub network_id: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "2")]
     pub aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// A fixed address, as in compose's ipv4_address; empty: one from the pool.
+    /// Static IPv4 address, like compose's ipv4_address. Allocated from the pool if empty.
     #[prost(string, tag = "3")]
     pub address: ::prost::alloc::string::String,
-    /// The IPv6 address that goes with it, where somebody wants to say so; refused
-    /// when another does. Without `address` it stands for the one that it goes with.
+    /// Static IPv6 address. IPv4 and IPv6 addresses are paired: this must correspond to `address`, or
+    /// determines it if `address` is empty.
     #[prost(string, tag = "4")]
     pub address6: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "5")]
@@ -1641,7 +1642,7 @@ impl ::prost::Name for NetworkAttachmentSpec {
 pub struct TaskSpec {
     #[prost(message, optional, tag = "1")]
     pub container: ::core::option::Option<ContainerSpec>,
-    /// Kept free for it on its node.
+    /// Resources reserved for the task on its node.
     #[prost(message, optional, tag = "2")]
     pub reservations: ::core::option::Option<Resources>,
     #[prost(message, optional, tag = "3")]
@@ -1650,27 +1651,26 @@ pub struct TaskSpec {
     pub placement: ::core::option::Option<Placement>,
     #[prost(message, repeated, tag = "5")]
     pub networks: ::prost::alloc::vec::Vec<NetworkAttachmentSpec>,
-    /// Changes with every forced update, and so makes new tasks.
+    /// Counter that changes on every forced update, causing tasks to be replaced.
     #[prost(uint64, tag = "6")]
     pub force_update: u64,
-    /// Each kind once.
+    /// Generic resources to reserve, one entry per kind.
     #[prost(message, repeated, tag = "7")]
     pub generic_reservations: ::prost::alloc::vec::Vec<GenericReservation>,
-    /// A task that was lost is replaced only when it is known not to run any more:
-    /// its node is back, was removed, or has been out of reach for the lease after
-    /// which it stops such tasks by itself.
+    /// Replace a lost task only once it is known to have stopped: its node has reconnected, was
+    /// removed, or has been unreachable for longer than the fencing lease.
     #[prost(bool, tag = "8")]
     pub fenced: bool,
-    /// A task that finds no room may end others of a lower priority.
+    /// Scheduling priority. A task that fits on no node may preempt tasks of lower priority.
     #[prost(int32, tag = "9")]
     pub priority: i32,
     #[prost(enumeration = "PullPolicy", tag = "20")]
     pub pull: i32,
-    /// With PULL_POLICY_ALWAYS: only when the last time was longer ago.
+    /// Minimum time between pulls with PULL_POLICY_ALWAYS.
     #[prost(message, optional, tag = "21")]
     pub pull_after: ::core::option::Option<::prost_types::Duration>,
-    /// Services beside whose tasks it runs, and whose volumes without a name it has at the same places,
-    /// where it mounts nothing itself. What has a name is among its own mounts.
+    /// Services whose tasks this task is co-located with and whose anonymous volumes it inherits,
+    /// except at paths that it mounts itself. Named volumes are listed in the task's own mounts.
     #[prost(message, repeated, tag = "22")]
     pub volumes_from: ::prost::alloc::vec::Vec<VolumesFrom>,
 }
@@ -1686,7 +1686,7 @@ impl ::prost::Name for TaskSpec {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VolumesFrom {
-    /// Its full name.
+    /// Full service name.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
@@ -1702,27 +1702,26 @@ impl ::prost::Name for VolumesFrom {
         "/shoal.v1.VolumesFrom".into()
     }
 }
-/// How tasks are replaced by ones of a new spec.
+/// Settings for a rolling update or rollback.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct UpdateConfig {
-    /// Slots at the same time; 0: all. Unset: 1.
+    /// Number of slots to update at once, or 0 for all. Defaults to 1.
     #[prost(uint64, optional, tag = "1")]
     pub parallelism: ::core::option::Option<u64>,
-    /// From a replaced task's start to the next one's turn.
+    /// Delay between the start of a replacement task and the update of the next slot.
     #[prost(message, optional, tag = "2")]
     pub delay: ::core::option::Option<::prost_types::Duration>,
     #[prost(enumeration = "UpdateFailureAction", tag = "3")]
     pub failure_action: i32,
-    /// A replaced task that has run for so long is taken as good. Unset: 5 s.
+    /// How long a replacement task must run to count as successful. Defaults to 5 s.
     #[prost(message, optional, tag = "4")]
     pub monitor: ::core::option::Option<::prost_types::Duration>,
-    /// Part of the slots, 0 to 1, that may fail before the failure action.
+    /// Fraction of slots, from 0 to 1, that may fail before the failure action is taken.
     #[prost(double, tag = "5")]
     pub max_failure_ratio: f64,
     #[prost(enumeration = "UpdateOrder", tag = "6")]
     pub order: i32,
-    /// Without a slot that gets further for so long, the update has failed. Unset:
-    /// 10 min.
+    /// The update fails if no slot makes progress for this long. Defaults to 10 min.
     #[prost(message, optional, tag = "7")]
     pub progress_deadline: ::core::option::Option<::prost_types::Duration>,
 }
@@ -1736,7 +1735,7 @@ impl ::prost::Name for UpdateConfig {
         "/shoal.v1.UpdateConfig".into()
     }
 }
-/// Where a service's last update is.
+/// Status of a service's most recent update.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpdateStatus {
     #[prost(enumeration = "UpdateState", tag = "1")]
@@ -1745,10 +1744,10 @@ pub struct UpdateStatus {
     pub started_at: ::core::option::Option<::prost_types::Timestamp>,
     #[prost(message, optional, tag = "3")]
     pub ended_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Why it was paused or rolled back.
+    /// Reason why the update was paused or rolled back.
     #[prost(string, tag = "4")]
     pub message: ::prost::alloc::string::String,
-    /// Raft index of the commit that it began with: older tasks are not of it.
+    /// Raft index at which the update started. Older tasks are not part of the update.
     #[prost(uint64, tag = "5")]
     pub started_version: u64,
 }
@@ -1762,7 +1761,7 @@ impl ::prost::Name for UpdateStatus {
         "/shoal.v1.UpdateStatus".into()
     }
 }
-/// What a service was asked to be.
+/// A recorded version of a service's spec.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ServiceRevision {
     #[prost(uint64, tag = "1")]
@@ -1771,10 +1770,10 @@ pub struct ServiceRevision {
     pub spec: ::core::option::Option<ServiceSpec>,
     #[prost(message, optional, tag = "3")]
     pub created_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Of the tasks that were made of it.
+    /// Spec version of the tasks created from this revision.
     #[prost(uint64, tag = "4")]
     pub spec_version: u64,
-    /// "created", "updated", "rolled back to revision 3".
+    /// Cause of the revision, such as "created", "updated" or "rolled back to revision 3".
     #[prost(string, tag = "5")]
     pub origin: ::prost::alloc::string::String,
 }
@@ -1788,21 +1787,21 @@ impl ::prost::Name for ServiceRevision {
         "/shoal.v1.ServiceRevision".into()
     }
 }
-/// When a job is run again and again.
+/// Cron schedule of a recurring job.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Schedule {
-    /// Five fields, or @hourly and the like.
+    /// Five-field cron expression, or a shortcut such as @hourly.
     #[prost(string, tag = "1")]
     pub cron: ::prost::alloc::string::String,
-    /// IANA; empty: UTC.
+    /// IANA time zone name. Defaults to UTC.
     #[prost(string, tag = "2")]
     pub time_zone: ::prost::alloc::string::String,
     #[prost(enumeration = "ConcurrencyPolicy", tag = "3")]
     pub concurrency: i32,
-    /// A run that is late by more is left out. Unset: it is made up for, once.
+    /// Skip a run that is later than this. If unset, missed runs are caught up with a single run.
     #[prost(message, optional, tag = "4")]
     pub starting_deadline: ::core::option::Option<::prost_types::Duration>,
-    /// None is begun.
+    /// Do not start new runs.
     #[prost(bool, tag = "5")]
     pub suspended: bool,
 }
@@ -1816,22 +1815,22 @@ impl ::prost::Name for Schedule {
         "/shoal.v1.Schedule".into()
     }
 }
-/// Where a job is.
+/// Status of a job.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JobStatus {
-    /// Counts the runs; 0: none yet.
+    /// Number of the latest run, or 0 if the job has not run yet.
     #[prost(uint64, tag = "1")]
     pub iteration: u64,
     #[prost(message, optional, tag = "2")]
     pub started_at: ::core::option::Option<::prost_types::Timestamp>,
     #[prost(message, optional, tag = "3")]
     pub ended_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Scheduled: the last time that was due, and the next one.
+    /// Most recent scheduled time. Scheduled jobs only.
     #[prost(message, optional, tag = "4")]
     pub due_at: ::core::option::Option<::prost_types::Timestamp>,
     #[prost(message, optional, tag = "5")]
     pub next_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// What became of the last time that was due and was not run.
+    /// Explanation for the most recently skipped run.
     #[prost(string, tag = "6")]
     pub message: ::prost::alloc::string::String,
 }
@@ -1851,24 +1850,26 @@ pub struct PortSpec {
     pub protocol: i32,
     #[prost(uint32, tag = "2")]
     pub target_port: u32,
-    /// 0: the first free one of the range below; where there is none, of 30000-32767, or of
-    /// 32768-60999 for a single container and in host mode, where the node of each task picks.
+    /// Host port, or 0 for the first free port from `published_from` to `published_to`. The default
+    /// range is 30000-32767. For standalone containers and host mode it is 32768-60999, and the node
+    /// picks the port.
     #[prost(uint32, tag = "3")]
     pub published_port: u32,
     #[prost(enumeration = "PublishMode", tag = "4")]
     pub mode: i32,
-    /// Host address to open the port on; empty: all.
+    /// Host address to bind. Empty for all addresses.
     #[prost(string, tag = "5")]
     pub host_ip: ::prost::alloc::string::String,
     #[prost(string, tag = "6")]
     pub name: ::prost::alloc::string::String,
-    /// With published_port 0: where it is picked from. Both 0: there is no range.
+    /// Start of the range to pick from if published_port is 0. If both bounds are 0, the default range
+    /// is used.
     #[prost(uint32, tag = "7")]
     pub published_from: u32,
     #[prost(uint32, tag = "8")]
     pub published_to: u32,
-    /// TCP only: each connection begins with a PROXY protocol header (version 2) that has the
-    /// client's address.
+    /// Prefix each connection with a PROXY protocol v2 header that carries the client address. TCP
+    /// only.
     #[prost(bool, tag = "9")]
     pub proxy_protocol: bool,
 }
@@ -1897,7 +1898,7 @@ impl ::prost::Name for ReplicatedMode {
         "/shoal.v1.ReplicatedMode".into()
     }
 }
-/// One task on each node that fits.
+/// Runs one task on each eligible node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GlobalMode {}
 impl ::prost::Name for GlobalMode {
@@ -1910,10 +1911,10 @@ impl ::prost::Name for GlobalMode {
         "/shoal.v1.GlobalMode".into()
     }
 }
-/// So many tasks that end well.
+/// Runs tasks until a given number have succeeded.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplicatedJobMode {
-    /// At the same time; 0: all.
+    /// Maximum number of concurrent tasks, or 0 for unlimited.
     #[prost(uint64, tag = "1")]
     pub max_concurrent: u64,
     #[prost(uint64, tag = "2")]
@@ -1929,7 +1930,7 @@ impl ::prost::Name for ReplicatedJobMode {
         "/shoal.v1.ReplicatedJobMode".into()
     }
 }
-/// One task that ends well on each node that fits.
+/// Runs one task to successful completion on each eligible node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GlobalJobMode {}
 impl ::prost::Name for GlobalJobMode {
@@ -1978,10 +1979,10 @@ pub struct Dependency {
     pub service: ::prost::alloc::string::String,
     #[prost(enumeration = "DependencyCondition", tag = "2")]
     pub condition: i32,
-    /// False: go on when that service does not exist.
+    /// If false, the dependency is ignored when that service does not exist.
     #[prost(bool, tag = "3")]
     pub required: bool,
-    /// New tasks whenever somebody gives that service another spec.
+    /// Replace this service's tasks whenever the dependency's spec is updated.
     #[prost(bool, tag = "4")]
     pub restart: bool,
 }
@@ -1997,7 +1998,7 @@ impl ::prost::Name for Dependency {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ServiceSpec {
-    /// Unique in the cluster; STACK_SERVICE for a stack's.
+    /// Service name, unique in the cluster. Has the form STACK_SERVICE in a stack.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(btree_map = "string, string", tag = "2")]
@@ -2019,10 +2020,10 @@ pub struct ServiceSpec {
     pub update: ::core::option::Option<UpdateConfig>,
     #[prost(message, optional, tag = "9")]
     pub rollback: ::core::option::Option<UpdateConfig>,
-    /// Jobs only.
+    /// Cron schedule. Jobs only.
     #[prost(message, optional, tag = "10")]
     pub schedule: ::core::option::Option<Schedule>,
-    /// A client's connections all go to one task while that is there.
+    /// Session affinity: route all of a client's connections to the same task while that task exists.
     #[prost(bool, tag = "11")]
     pub sticky: bool,
 }
@@ -2040,10 +2041,10 @@ impl ::prost::Name for ServiceSpec {
 pub struct Vip {
     #[prost(string, tag = "1")]
     pub network_id: ::prost::alloc::string::String,
-    /// Without a prefix length.
+    /// Virtual IPv4 address, without a prefix length.
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
-    /// The IPv6 address that goes with it; filled in by the control API.
+    /// Corresponding IPv6 address. Filled in by the control API.
     #[prost(string, tag = "3")]
     pub address6: ::prost::alloc::string::String,
 }
@@ -2065,38 +2066,38 @@ pub struct Service {
     pub meta: ::core::option::Option<Meta>,
     #[prost(message, optional, tag = "3")]
     pub spec: ::core::option::Option<ServiceSpec>,
-    /// Empty for a service of no stack.
+    /// ID of the owning stack, if any.
     #[prost(string, tag = "4")]
     pub stack_id: ::prost::alloc::string::String,
-    /// The service's short name in its stack, else its name.
+    /// Service name without the stack prefix.
     #[prost(string, tag = "5")]
     pub short_name: ::prost::alloc::string::String,
-    /// Version of the spec's last change; tasks carry the one they run.
+    /// Version of the current spec. Each task records the version that it runs.
     #[prost(uint64, tag = "6")]
     pub spec_version: u64,
-    /// Given by the allocator.
+    /// Virtual IPs assigned by the allocator.
     #[prost(message, repeated, tag = "7")]
     pub vips: ::prost::alloc::vec::Vec<Vip>,
-    /// As the spec's, with published ports filled in.
+    /// Ports from the spec, with published port numbers allocated.
     #[prost(message, repeated, tag = "8")]
     pub ports: ::prost::alloc::vec::Vec<PortSpec>,
-    /// Set when the service is being removed: tasks stop, then it goes.
+    /// Whether the service is being removed. It is deleted after its tasks have stopped.
     #[prost(bool, tag = "9")]
     pub removing: bool,
-    /// What it was asked to be, the oldest first; the last is the spec as it is but
-    /// for its number of replicas. At the most ten. Filled in by the control API for
-    /// who asks for this one service.
+    /// Up to ten revisions, oldest first. The last matches the current spec except for the replica
+    /// count. Filled in by the control API when a single service is requested.
     #[prost(message, repeated, tag = "10")]
     pub revisions: ::prost::alloc::vec::Vec<ServiceRevision>,
-    /// The highest spec_version ever.
+    /// Highest spec_version assigned so far.
     #[prost(uint64, tag = "11")]
     pub last_spec_version: u64,
     #[prost(message, optional, tag = "12")]
     pub update: ::core::option::Option<UpdateStatus>,
-    /// Jobs only.
+    /// Job status. Jobs only.
     #[prost(message, optional, tag = "13")]
     pub job: ::core::option::Option<JobStatus>,
-    /// The payload with its login at its image's registry; empty: the cluster's, if there is one.
+    /// ID of the payload with the service's registry credentials. If empty, the cluster's credentials
+    /// are used, if any.
     #[prost(string, tag = "14")]
     pub login_id: ::prost::alloc::string::String,
 }
@@ -2110,21 +2111,20 @@ impl ::prost::Name for Service {
         "/shoal.v1.Service".into()
     }
 }
-/// Counts for listings, computed when asked.
+/// Task counts for listings, computed on request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ServiceCounts {
     #[prost(uint64, tag = "1")]
     pub running: u64,
     #[prost(uint64, tag = "2")]
     pub desired: u64,
-    /// Jobs: tasks of the last run that have ended well, and how many shall. Of
-    /// other services completed is how many have ended as they were meant to; those
-    /// are not among the desired ones.
+    /// For jobs, the number of successful tasks in the latest run, out of `completions`. For other
+    /// services, the number of tasks that exited as intended; these are excluded from `desired`.
     #[prost(uint64, tag = "3")]
     pub completed: u64,
     #[prost(uint64, tag = "4")]
     pub completions: u64,
-    /// Running tasks of the newest spec.
+    /// Number of running tasks with the current spec.
     #[prost(uint64, tag = "5")]
     pub updated: u64,
 }
@@ -2144,15 +2144,15 @@ pub struct TaskStatus {
     pub state: i32,
     #[prost(message, optional, tag = "2")]
     pub since: ::core::option::Option<::prost_types::Timestamp>,
-    /// What goes on, in words: "pulling image nginx:1.27".
+    /// Human-readable current activity, such as "pulling image nginx:1.27".
     #[prost(string, tag = "3")]
     pub message: ::prost::alloc::string::String,
-    /// Why it failed; empty when it did not.
+    /// Error message if the task failed.
     #[prost(string, tag = "4")]
     pub error: ::prost::alloc::string::String,
     #[prost(int32, optional, tag = "5")]
     pub exit_code: ::core::option::Option<i32>,
-    /// Set once it has its files; stays.
+    /// Container ID. Set once the container's storage is prepared and never cleared.
     #[prost(string, tag = "6")]
     pub container_id: ::prost::alloc::string::String,
     #[prost(uint32, tag = "7")]
@@ -2161,19 +2161,19 @@ pub struct TaskStatus {
     pub health: i32,
     #[prost(bool, tag = "9")]
     pub oom_killed: bool,
-    /// Its ports in host mode that have no number of their own, with those that its node has picked:
-    /// they are this task's alone until it ends.
+    /// Host-mode ports that the node assigned dynamically. They are reserved for this task until it
+    /// terminates.
     #[prost(message, repeated, tag = "10")]
     pub ports: ::prost::alloc::vec::Vec<PortSpec>,
     /// The step in progress within `state`, which `message` describes.
     #[prost(enumeration = "TaskActivity", tag = "11")]
     pub activity: i32,
-    /// Tasks that have handed their files on, one to the next, have the same: the created_version
-    /// of the first. Set with container_id.
+    /// Identifies a chain of tasks that reused the same storage, by the created_version of the first.
+    /// Set together with container_id.
     #[prost(uint64, tag = "12")]
     pub lineage: u64,
-    /// It mounts volumes without a name, such as its image's: the next of its slot finds them on
-    /// this node alone. Set with container_id.
+    /// Whether the task mounts anonymous volumes, which the next task in its slot can only reuse on
+    /// this node. Set together with container_id.
     #[prost(bool, tag = "13")]
     pub has_anonymous_volumes: bool,
 }
@@ -2192,12 +2192,12 @@ impl ::prost::Name for TaskStatus {
 pub struct NetworkAttachment {
     #[prost(string, tag = "1")]
     pub network_id: ::prost::alloc::string::String,
-    /// CIDR: the address with the network's prefix length.
+    /// IPv4 address in CIDR notation.
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "3")]
     pub aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// CIDR: the IPv6 address that goes with it; filled in by the control API.
+    /// Corresponding IPv6 address in CIDR notation. Filled in by the control API.
     #[prost(string, tag = "4")]
     pub address6: ::prost::alloc::string::String,
 }
@@ -2230,50 +2230,52 @@ pub struct Task {
     /// The service's spec_version that this task runs.
     #[prost(uint64, tag = "8")]
     pub spec_version: u64,
-    /// Written by the manager alone.
+    /// Desired state. Only managers write it.
     #[prost(enumeration = "TaskState", tag = "9")]
     pub desired_state: i32,
-    /// Written by the agent once it is assigned, by the manager before.
+    /// Observed status. Written by the manager until the task is assigned, then by the agent.
     #[prost(message, optional, tag = "10")]
     pub status: ::core::option::Option<TaskStatus>,
     #[prost(message, repeated, tag = "11")]
     pub networks: ::prost::alloc::vec::Vec<NetworkAttachment>,
-    /// Ports in host mode, and for reference the service's ingress ports. Those that are left to the
-    /// node have their numbers in the status.
+    /// Host-mode ports, plus the service's ingress ports for reference. Port numbers that the node
+    /// assigns are reported in `status`.
     #[prost(message, repeated, tag = "12")]
     pub ports: ::prost::alloc::vec::Vec<PortSpec>,
-    /// Restart back-off: gets no node before this time.
+    /// Earliest time at which the task may be scheduled (restart backoff).
     #[prost(message, optional, tag = "13")]
     pub not_before: ::core::option::Option<::prost_types::Timestamp>,
-    /// Failures in a row in this slot before this task.
+    /// Number of consecutive failures in this slot before this task.
     #[prost(uint32, tag = "14")]
     pub failures: u32,
-    /// Why the manager holds a ready task back: "waits for db to be healthy".
+    /// Reason why the manager has not started a ready task, such as a dependency that is not healthy
+    /// yet.
     #[prost(string, tag = "15")]
     pub waiting_for: ::prost::alloc::string::String,
-    /// What it holds of its node's, as its spec reserves; given by the scheduler.
+    /// Generic resources that the scheduler assigned to the task.
     #[prost(message, repeated, tag = "16")]
     pub generic_resources: ::prost::alloc::vec::Vec<GenericResource>,
-    /// Why the managers want it to end: "its node is drained".
+    /// Reason why the managers are stopping the task, such as a node drain.
     #[prost(string, tag = "17")]
     pub stop_reason: ::prost::alloc::string::String,
-    /// The only node that it may go to: a global service's.
+    /// Node that the task is pinned to. Global services only.
     #[prost(string, tag = "18")]
     pub only_node_id: ::prost::alloc::string::String,
-    /// A job's: which run it is of.
+    /// Job run that the task belongs to. Jobs only.
     #[prost(uint64, tag = "19")]
     pub job_iteration: u64,
-    /// It is to be replaced by one elsewhere.
+    /// Whether the task is to be replaced by a task on another node.
     #[prost(bool, tag = "20")]
     pub moving: bool,
-    /// The attempts in its slot whose files it may go on with, the most wanted first, then those
-    /// that are not known to have had a container. It takes the first lineage that its node has.
+    /// Earlier tasks in the slot whose storage may be reused, in order of preference, followed by
+    /// those not known to have had a container. The node uses the first lineage that it has.
     #[prost(message, repeated, tag = "21")]
     pub predecessors: ::prost::alloc::vec::Vec<Predecessor>,
-    /// Its slot has gone on with other files: nobody goes on from it.
+    /// Whether the slot has moved on to other storage, so that this task's storage will not be reused.
     #[prost(bool, tag = "22")]
     pub spent: bool,
-    /// A global service's: it was stopped since its node, which keeps its files, is drained or does not fit.
+    /// Whether this task of a global service was stopped because its node is drained or ineligible.
+    /// The node keeps its storage.
     #[prost(bool, tag = "23")]
     pub dormant: bool,
     /// The scheduler stopped the task to free resources for a task of higher priority.
@@ -2283,7 +2285,7 @@ pub struct Task {
     /// task in its slot.
     #[prost(string, tag = "25")]
     pub volume_warning: ::prost::alloc::string::String,
-    /// Tasks whose namespaces or volumes it shares; given by the scheduler.
+    /// Tasks whose namespaces or volumes this task shares. Assigned by the scheduler.
     #[prost(message, repeated, tag = "30")]
     pub companions: ::prost::alloc::vec::Vec<Companion>,
 }
@@ -2297,14 +2299,14 @@ impl ::prost::Name for Task {
         "/shoal.v1.Task".into()
     }
 }
-/// A task that another one shares namespaces or volumes with.
+/// A co-located task whose namespaces or volumes another task shares.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Companion {
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub task_id: ::prost::alloc::string::String,
-    /// Whose next task has its volumes.
+    /// Slot of the task. The next task in this slot inherits its volumes.
     #[prost(uint64, tag = "3")]
     pub slot: u64,
 }
@@ -2318,16 +2320,17 @@ impl ::prost::Name for Companion {
         "/shoal.v1.Companion".into()
     }
 }
-/// An earlier attempt in a task's slot. On the same node the next takes over its anonymous volumes,
-/// and what it has written to its image's files when both are of one spec.
+/// An earlier task in the same slot. A successor on the same node inherits its anonymous volumes,
+/// and also its writable layer if the spec is unchanged.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Predecessor {
     #[prost(string, tag = "1")]
     pub task_id: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
     pub same_spec: bool,
-    /// The task starts first, beside this one. Both have its anonymous volumes. If this ends by
-    /// itself meanwhile, its writable layer is for another of its own spec.
+    /// Whether the successor starts while this task still runs (start-first). Both mount the anonymous
+    /// volumes. If this task exits on its own in the meantime, its writable layer is kept for a task
+    /// with the same spec.
     #[prost(bool, tag = "3")]
     pub beside: bool,
 }
@@ -2343,7 +2346,7 @@ impl ::prost::Name for Predecessor {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NetworkSpec {
-    /// Unique in the cluster; STACK_NETWORK for a stack's.
+    /// Network name, unique in the cluster. Has the form STACK_NETWORK in a stack.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(btree_map = "string, string", tag = "2")]
@@ -2351,39 +2354,37 @@ pub struct NetworkSpec {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// CIDR; empty: one from the cluster's pool.
+    /// IPv4 subnet in CIDR notation. Allocated from the cluster's pool if empty.
     #[prost(string, tag = "3")]
     pub subnet: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
     pub gateway: ::prost::alloc::string::String,
-    /// Of its interfaces, or less where the way between the nodes takes less; 0: what that
-    /// takes.
+    /// Interface MTU, capped by the path MTU between nodes. 0 derives it from the path MTU.
     #[prost(uint32, tag = "9")]
     pub mtu: u32,
-    /// CIDR in the subnet: addresses that nobody has asked for are given from it; empty:
-    /// from all of the subnet.
+    /// CIDR range within the subnet for dynamically allocated addresses. Defaults to the whole subnet.
     #[prost(string, tag = "10")]
     pub ip_range: ::prost::alloc::string::String,
-    /// Addresses of the subnet that are never given, by names that say what they are for.
+    /// Reserved addresses that are never allocated, keyed by a descriptive name.
     #[prost(btree_map = "string, string", tag = "11")]
     pub aux_addresses: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// No way out of the network.
+    /// Disable external connectivity.
     #[prost(bool, tag = "5")]
     pub internal: bool,
     #[prost(bool, tag = "6")]
     pub attachable: bool,
-    /// Each address has an IPv6 one beside it: as far from the start of subnet6 as the
-    /// address is from the start of the subnet.
+    /// Pair each IPv4 address with the IPv6 address at the same offset in subnet6.
     #[prost(bool, tag = "7")]
     pub enable_ipv6: bool,
-    /// CIDR, /112 or wider, and as wide as the subnet; empty: one of the cluster's own.
+    /// IPv6 subnet in CIDR notation, /112 or larger and at least as large as the IPv4 subnet.
+    /// Allocated by the cluster if empty.
     #[prost(string, tag = "8")]
     pub subnet6: ::prost::alloc::string::String,
-    /// Those that go together though they are at different places of the subnets. The IPv6 address that one has
-    /// instead of its own goes to the address that has lost its own to it.
+    /// Explicit pairs of IPv4 and IPv6 addresses at different offsets. An IPv4 address displaced by a
+    /// pair gets the IPv6 address that the pair freed.
     #[prost(message, repeated, tag = "12")]
     pub pairs: ::prost::alloc::vec::Vec<AddressPair>,
 }
@@ -2424,12 +2425,12 @@ pub struct Network {
     pub spec: ::core::option::Option<NetworkSpec>,
     #[prost(string, tag = "4")]
     pub stack_id: ::prost::alloc::string::String,
-    /// Given by the allocator.
+    /// IPv4 subnet assigned by the allocator.
     #[prost(string, tag = "5")]
     pub subnet: ::prost::alloc::string::String,
     #[prost(string, tag = "6")]
     pub gateway: ::prost::alloc::string::String,
-    /// Empty on a network without IPv6.
+    /// IPv6 subnet. Empty if the network has no IPv6.
     #[prost(string, tag = "7")]
     pub subnet6: ::prost::alloc::string::String,
 }
@@ -2443,8 +2444,7 @@ impl ::prost::Name for Network {
         "/shoal.v1.Network".into()
     }
 }
-/// A single container of a node, as far as the cluster has to know it: its places on
-/// networks.
+/// The cluster's record of a standalone container and its network attachments.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Container {
     #[prost(string, tag = "1")]
@@ -2453,12 +2453,12 @@ pub struct Container {
     pub meta: ::core::option::Option<Meta>,
     #[prost(string, tag = "3")]
     pub node_id: ::prost::alloc::string::String,
-    /// What it is called on all of its networks; the first is its name.
+    /// DNS names on all networks. The first is the container name.
     #[prost(string, repeated, tag = "4")]
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "5")]
     pub networks: ::prost::alloc::vec::Vec<NetworkAttachment>,
-    /// Its names are resolved while it does.
+    /// Whether the container is running. Its DNS names only resolve while it runs.
     #[prost(bool, tag = "6")]
     pub running: bool,
 }
@@ -2493,12 +2493,12 @@ impl ::prost::Name for StackService {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StackNetwork {
-    /// Key in the compose file; services point at it.
+    /// Key by which services reference the network in the compose file.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub spec: ::core::option::Option<NetworkSpec>,
-    /// Made elsewhere; must exist under spec.name.
+    /// Whether the network is external and must already exist as spec.name.
     #[prost(bool, tag = "3")]
     pub external: bool,
 }
@@ -2536,12 +2536,12 @@ impl ::prost::Name for StackVolume {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StackPayload {
-    /// Key in the compose file; services point at it.
+    /// Key by which services reference the payload in the compose file.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub spec: ::core::option::Option<PayloadSpec>,
-    /// Made elsewhere; must exist under spec.name.
+    /// Whether the payload is external and must already exist as spec.name.
     #[prost(bool, tag = "3")]
     pub external: bool,
     #[prost(bytes = "vec", tag = "4")]
@@ -2561,21 +2561,21 @@ impl ::prost::Name for StackPayload {
 pub struct StackSpec {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// payload_id fields hold keys of payloads.
+    /// The stack's services. Their payload_id fields hold keys of `payloads`.
     #[prost(message, repeated, tag = "2")]
     pub services: ::prost::alloc::vec::Vec<StackService>,
     #[prost(message, repeated, tag = "3")]
     pub networks: ::prost::alloc::vec::Vec<StackNetwork>,
     #[prost(message, repeated, tag = "4")]
     pub volumes: ::prost::alloc::vec::Vec<StackVolume>,
-    /// A stack that is shown has them without their data.
+    /// The stack's payloads. Their data is omitted in API responses.
     #[prost(message, repeated, tag = "5")]
     pub payloads: ::prost::alloc::vec::Vec<StackPayload>,
-    /// The file that it was read from, as HOST:PATH; empty: it came from none.
+    /// Compose file that the spec was loaded from, as HOST:PATH. Empty if there was no file.
     #[prost(string, tag = "6")]
     pub source: ::prost::alloc::string::String,
-    /// Full names of services that the file has and whose profile is not asked for. What there is of
-    /// them stays as it is.
+    /// Full names of services whose profiles are not enabled. If already deployed, they are left
+    /// unchanged.
     #[prost(string, repeated, tag = "7")]
     pub inactive: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -2597,7 +2597,7 @@ pub struct Stack {
     pub meta: ::core::option::Option<Meta>,
     #[prost(message, optional, tag = "3")]
     pub spec: ::core::option::Option<StackSpec>,
-    /// Counts the deploys, from 1.
+    /// Deployment number, starting at 1.
     #[prost(uint64, tag = "4")]
     pub revision: u64,
     #[prost(bool, tag = "5")]
@@ -2613,13 +2613,13 @@ impl ::prost::Name for Stack {
         "/shoal.v1.Stack".into()
     }
 }
-/// Who has asked for a change.
+/// The user who requested a change.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Author {
-    /// The user at the agent's socket.
+    /// Local user who connected to the agent's socket.
     #[prost(string, tag = "1")]
     pub user: ::prost::alloc::string::String,
-    /// Name of the node whose agent was asked.
+    /// Name of the node whose agent received the request.
     #[prost(string, tag = "2")]
     pub node: ::prost::alloc::string::String,
 }
@@ -2633,21 +2633,21 @@ impl ::prost::Name for Author {
         "/shoal.v1.Author".into()
     }
 }
-/// Something that has happened to an object.
+/// An event concerning a cluster or node-local object.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HistoryEntry {
-    /// Grows with each of them.
+    /// Monotonically increasing sequence number.
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    /// By the leader's clock, or that of the node whose own it is.
+    /// Event time by the leader's clock, or by the node's clock for node-local events.
     #[prost(message, optional, tag = "2")]
     pub time: ::core::option::Option<::prost_types::Timestamp>,
-    /// "node", "service", "task", "network", "stack", "secret", "config", "login", "cluster" or "image"; of a node
-    /// alone "container", "volume" and "image".
+    /// Object type: "node", "service", "task", "network", "stack", "secret", "config", "login",
+    /// "cluster" or "image". Node-local events use "container", "volume" and "image".
     #[prost(string, tag = "3")]
     pub kind: ::prost::alloc::string::String,
-    /// "create", "update", "remove"; of tasks "create", "start", "die", "destroy" and
-    /// "health_status"; of images "untag" and "delete". Of a node alone they are Docker's.
+    /// Action: "create", "update" or "remove". Tasks use "create", "start", "die", "destroy" and
+    /// "health_status"; images use "untag" and "delete". Node-local events use Docker's actions.
     #[prost(string, tag = "4")]
     pub action: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
@@ -2656,7 +2656,7 @@ pub struct HistoryEntry {
     pub name: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "7")]
     pub attributes: ::prost::alloc::vec::Vec<HistoryAttribute>,
-    /// Unset for what nobody has asked for.
+    /// User who caused the event. Unset for automatic changes.
     #[prost(message, optional, tag = "8")]
     pub author: ::core::option::Option<Author>,
 }
@@ -2687,7 +2687,7 @@ impl ::prost::Name for HistoryAttribute {
         "/shoal.v1.HistoryAttribute".into()
     }
 }
-/// One task of a service, as others reach it.
+/// The network endpoint of one task of a service.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Endpoint {
     #[prost(string, tag = "1")]
@@ -2700,7 +2700,8 @@ pub struct Endpoint {
     pub networks: ::prost::alloc::vec::Vec<NetworkAttachment>,
     #[prost(string, tag = "5")]
     pub service_id: ::prost::alloc::string::String,
-    /// It runs, and nobody has asked it to stop. Else it holds its addresses and nothing more.
+    /// Whether the task is running and not being stopped. Otherwise it keeps its addresses but
+    /// receives no new connections.
     #[prost(bool, tag = "6")]
     pub takes_connections: bool,
 }
@@ -2714,7 +2715,7 @@ impl ::prost::Name for Endpoint {
         "/shoal.v1.Endpoint".into()
     }
 }
-/// All that a node must know to resolve and balance one service, besides its endpoints.
+/// DNS and load-balancing configuration of a service, excluding its endpoints.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ServiceFrontend {
     #[prost(string, tag = "1")]
@@ -2734,7 +2735,7 @@ pub struct ServiceFrontend {
     pub networks: ::prost::alloc::vec::Vec<NetworkAttachmentSpec>,
     #[prost(enumeration = "EndpointMode", tag = "7")]
     pub endpoint_mode: i32,
-    /// As the spec has it.
+    /// Whether session affinity is enabled; see ServiceSpec.
     #[prost(bool, tag = "8")]
     pub sticky: bool,
 }
@@ -2863,13 +2864,13 @@ impl NodeCondition {
         }
     }
 }
-/// What a manager is to the others; filled in by the control API.
+/// A node's status in the Raft group. Filled in by the control API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ManagerState {
-    /// It is a worker.
+    /// The node is a worker.
     None = 0,
-    /// It is told everything and has no say yet.
+    /// The manager is a learner: it replicates the log but does not vote yet.
     Joining = 1,
     Reachable = 2,
     Unreachable = 3,
@@ -2906,20 +2907,20 @@ impl ManagerState {
 pub enum PayloadKind {
     Secret = 0,
     Config = 1,
-    /// What was beside a compose file, as FileTree. Its name tells what it holds: two
-    /// of one name are the same. It goes with the last that uses it.
+    /// Files from a compose project directory, encoded as a FileTree. The name is derived from the
+    /// content. Removed when no longer referenced.
     Files = 2,
-    /// Whom all nodes are at a registry, as RegistryLogin; called as the registry is.
+    /// Cluster-wide registry credentials, encoded as a `RegistryLogin` and named after the registry.
     Login = 3,
-    /// The same for the image of one service, called by its id. Nodes that run its tasks have it,
-    /// and it goes with the service.
+    /// Registry credentials for one service, named after the service ID. Sent to nodes that run its
+    /// tasks and removed with the service.
     ServiceLogin = 4,
-    /// Somebody whom the cluster's registry lets in: the hash of his password. The label "rights"
-    /// says what he may do: "pull" or "push".
+    /// Password hash of a cluster registry user. The "rights" label holds the user's permission:
+    /// "pull" or "push".
     RegistryUser = 5,
-    /// What the cluster's registry has: a manifest as it was pushed, called REPOSITORY@DIGEST.
+    /// A manifest pushed to the cluster registry, named REPOSITORY@DIGEST.
     Manifest = 6,
-    /// What a tag means there, called REPOSITORY:TAG: a digest.
+    /// A tag in the cluster registry, named REPOSITORY:TAG. The data is the digest that it points to.
     Tag = 7,
 }
 impl PayloadKind {
@@ -2960,7 +2961,7 @@ pub enum MountType {
     Volume = 0,
     Bind = 1,
     Tmpfs = 2,
-    /// The files of an image, read-only.
+    /// A read-only mount of an image's filesystem.
     Image = 3,
 }
 impl MountType {
@@ -3019,9 +3020,9 @@ impl RestartCondition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum PlacementStrategy {
-    /// Tasks of a service on as many nodes as possible.
+    /// Spread a service's tasks over as many nodes as possible.
     Spread = 0,
-    /// On as few nodes as possible.
+    /// Pack a service's tasks onto as few nodes as possible.
     Pack = 1,
 }
 impl PlacementStrategy {
@@ -3044,14 +3045,15 @@ impl PlacementStrategy {
         }
     }
 }
-/// Whether an image is asked for that is on the node already.
+/// Controls when a node pulls a task's image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum PullPolicy {
     Missing = 0,
-    /// For each new container; one that goes on where an earlier attempt has ended keeps its image.
+    /// Pull for every new container. A task that reuses its predecessor's writable layer keeps that
+    /// image.
     Always = 1,
-    /// Nor is one that is not there.
+    /// Never pull, even if the image is missing.
     Never = 2,
 }
 impl PullPolicy {
@@ -3079,9 +3081,9 @@ impl PullPolicy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum UpdateOrder {
-    /// The old task ends before the new one starts.
+    /// Stop the old task before starting the new task.
     StopFirst = 0,
-    /// The new one runs before the old one ends.
+    /// Start the new task before stopping the old task.
     StartFirst = 1,
 }
 impl UpdateOrder {
@@ -3174,14 +3176,14 @@ impl UpdateState {
         }
     }
 }
-/// What a run that is due does while another goes on.
+/// Policy for a scheduled run that is due while the previous run is still active.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ConcurrencyPolicy {
-    /// It is left out.
+    /// Skip the new run.
     Forbid = 0,
     Allow = 1,
-    /// It ends the other.
+    /// Stop the previous run and start the new run.
     Replace = 2,
 }
 impl ConcurrencyPolicy {
@@ -3238,9 +3240,9 @@ impl PortProtocol {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum PublishMode {
-    /// Open on every node, balanced over all endpoints.
+    /// Publish on every node and load balance across all endpoints.
     Ingress = 0,
-    /// Open only on the node of the task.
+    /// Publish only on the node that runs the task.
     Host = 1,
 }
 impl PublishMode {
@@ -3318,12 +3320,12 @@ impl DependencyCondition {
         }
     }
 }
-/// Observed states only go up.
+/// Lifecycle state of a task. The observed state only ever increases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum TaskState {
     New = 0,
-    /// Addresses given; waits for a node.
+    /// Addresses are allocated and the task is waiting to be scheduled.
     Pending = 64,
     Assigned = 192,
     Accepted = 256,
@@ -3336,7 +3338,7 @@ pub enum TaskState {
     Failed = 704,
     Rejected = 768,
     Orphaned = 832,
-    /// Desired only: stop it and forget it.
+    /// Stop and delete the task. Only used as a desired state.
     Remove = 896,
 }
 impl TaskState {
@@ -3491,27 +3493,27 @@ impl ::prost::Name for Object {
         "/shoal.v1.Object".into()
     }
 }
-/// What a service was asked to be. It refers to what tasks of it need: that stays
-/// as long as the revision does.
+/// A recorded version of a service's spec. Objects that the spec references are retained as long as
+/// the revision exists.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Revision {
     #[prost(message, optional, tag = "1")]
     pub meta: ::core::option::Option<Meta>,
     #[prost(string, tag = "2")]
     pub service_id: ::prost::alloc::string::String,
-    /// From 1.
+    /// Revision number, starting at 1.
     #[prost(uint64, tag = "3")]
     pub number: u64,
     #[prost(message, optional, tag = "4")]
     pub spec: ::core::option::Option<ServiceSpec>,
-    /// Of the tasks that are made of it.
+    /// Spec version of the tasks created from this revision.
     #[prost(uint64, tag = "5")]
     pub spec_version: u64,
-    /// "created", "updated", "rolled back to revision 3".
+    /// Cause of the revision, such as "created", "updated" or "rolled back to revision 3".
     #[prost(string, tag = "6")]
     pub origin: ::prost::alloc::string::String,
-    /// When another took its place, its tasks had failed and none worked: no
-    /// update that fails goes back to it by itself.
+    /// Whether the revision had failed tasks and no working tasks when it was superseded. Automatic
+    /// rollback skips such revisions.
     #[prost(bool, tag = "7")]
     pub failed: bool,
 }
@@ -3525,8 +3527,8 @@ impl ::prost::Name for Revision {
         "/shoal.v1.Revision".into()
     }
 }
-/// What is said of the cluster as a whole. There is one. It never leaves the
-/// managers: the control API tells of it what people may know.
+/// Singleton object with cluster-wide state. It never leaves the managers; the control API exposes
+/// only selected fields.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Cluster {
     #[prost(message, optional, tag = "1")]
@@ -3548,34 +3550,35 @@ impl ::prost::Name for Cluster {
 pub struct ClusterState {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// The secret parts of the tokens that hosts join with.
+    /// Secret part of the worker join token.
     #[prost(string, tag = "2")]
     pub worker_secret: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub manager_secret: ::prost::alloc::string::String,
-    /// What all certificates are of.
+    /// Root CA that signs all certificates.
     #[prost(message, optional, tag = "4")]
     pub root: ::core::option::Option<RootCa>,
-    /// What is to take its place: first all nodes come to trust both, then all get
-    /// certificates of the next one, then it is the root.
+    /// New root CA during a rotation. First all nodes trust both roots, then all nodes get
+    /// certificates from the new root, and finally it replaces `root`.
     #[prost(message, optional, tag = "5")]
     pub next_root: ::core::option::Option<RootCa>,
-    /// All nodes trust the next root: certificates are of it from now on.
+    /// Whether all nodes trust the new root CA, so that it now signs certificates.
     #[prost(bool, tag = "6")]
     pub next_root_issues: bool,
     #[prost(message, optional, tag = "7")]
     pub spec: ::core::option::Option<ClusterSpec>,
-    /// What managers seal their keys with while autolock is on: 32 bytes.
+    /// 32-byte key with which managers encrypt their keys while autolock is enabled.
     #[prost(bytes = "vec", tag = "8")]
     pub unlock_key: ::prost::alloc::vec::Vec<u8>,
-    /// Nodes that were taken out and may hold a certificate that is good still.
+    /// Removed nodes whose certificates may not have expired yet.
     #[prost(message, repeated, tag = "9")]
     pub removed: ::prost::alloc::vec::Vec<RemovedNode>,
-    /// Raised each time that the cluster goes on without its managers, with what one of
-    /// them or a backup had. The managers of an earlier epoch are managers no more.
+    /// Incremented whenever the cluster is recovered from a single manager's state or from a backup.
+    /// Managers of an earlier epoch lose their role.
     #[prost(uint64, tag = "10")]
     pub epoch: u64,
-    /// The longest that certificates were good for by an earlier setting: some may be still.
+    /// Longest previously configured certificate validity. Certificates issued under that setting may
+    /// still be valid.
     #[prost(message, optional, tag = "11")]
     pub former_validity: ::core::option::Option<::prost_types::Duration>,
 }
@@ -3593,7 +3596,7 @@ impl ::prost::Name for ClusterState {
 pub struct RemovedNode {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// Then its certificate is worth nothing anyway.
+    /// Time by which the node's certificate will have expired.
     #[prost(message, optional, tag = "2")]
     pub until: ::core::option::Option<::prost_types::Timestamp>,
 }
@@ -3626,7 +3629,7 @@ impl ::prost::Name for RootCa {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Change {
-    /// What the writer had read: 0 means the object must not exist yet.
+    /// Object version that the writer read, or 0 if the object must not exist yet.
     #[prost(uint64, tag = "1")]
     pub expected_version: u64,
     #[prost(oneof = "change::Change", tags = "2, 3, 4, 5, 6, 7")]
@@ -3640,17 +3643,17 @@ pub mod change {
         Put(super::Object),
         #[prost(message, tag = "3")]
         Delete(super::ObjectKey),
-        /// An agent's report. Needs no version: observed state has one writer, and
-        /// a report that would lower the state is dropped.
+        /// Task status from an agent. Not version-checked: observed state has a single writer, and
+        /// reports that would move the state backward are dropped.
         #[prost(message, tag = "4")]
         Report(super::TaskReport),
-        /// Changes nothing; the object must still be of the expected version.
+        /// Asserts that the object still has the expected version, without modifying it.
         #[prost(message, tag = "5")]
         Expect(super::ObjectKey),
-        /// What was seen of a node. Needs no version either.
+        /// Observed node state. Not version-checked.
         #[prost(message, tag = "6")]
         Node(super::NodeReport),
-        /// Something that has happened on a node, for people to read. Changes no object.
+        /// A node event to record in the event history. Modifies no object.
         #[prost(message, tag = "7")]
         Told(super::HistoryEntry),
     }
@@ -3743,21 +3746,21 @@ impl ::prost::Name for ObjectKey {
         "/shoal.v1.ObjectKey".into()
     }
 }
-/// Applied whole or, when one version does not match, not at all.
+/// A set of changes that is applied atomically. If any version check fails, nothing is applied.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeSet {
-    /// Names the proposal, so that its proposer hears of the outcome.
+    /// Proposal ID, used to deliver the result to the proposer.
     #[prost(uint64, tag = "1")]
     pub proposal: u64,
-    /// Raft node that proposed it.
+    /// Raft member ID of the proposer.
     #[prost(uint64, tag = "2")]
     pub proposer: u64,
     #[prost(message, repeated, tag = "3")]
     pub changes: ::prost::alloc::vec::Vec<Change>,
-    /// When it was proposed, by the proposer's clock.
+    /// Time of the proposal, by the proposer's clock.
     #[prost(message, optional, tag = "4")]
     pub time: ::core::option::Option<::prost_types::Timestamp>,
-    /// Unset: the managers themselves, or a node's agent.
+    /// User who requested the change. Unset for changes by managers or agents.
     #[prost(message, optional, tag = "5")]
     pub author: ::core::option::Option<Author>,
 }
@@ -3777,13 +3780,13 @@ pub struct StoreSnapshot {
     pub applied_index: u64,
     #[prost(message, repeated, tag = "2")]
     pub objects: ::prost::alloc::vec::Vec<Object>,
-    /// Who was in the raft group at that index. Empty in snapshots of a group of
-    /// one that were made before there were others.
+    /// Raft voters at `applied_index`. Empty in single-member snapshots taken before other members
+    /// joined.
     #[prost(uint64, repeated, tag = "3")]
     pub voters: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, repeated, tag = "4")]
     pub learners: ::prost::alloc::vec::Vec<u64>,
-    /// In the order of their numbers.
+    /// Event history, ordered by entry number.
     #[prost(message, repeated, tag = "5")]
     pub history: ::prost::alloc::vec::Vec<HistoryEntry>,
 }
@@ -3849,18 +3852,18 @@ impl ObjectKind {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftPart {
-    /// The sender's number among the managers, and where it is to be found.
+    /// The sender's Raft member ID.
     #[prost(uint64, tag = "1")]
     pub from: u64,
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
-    /// Whole messages, encoded as the raft library has them.
+    /// Complete messages in the Raft library's encoding.
     #[prost(bytes = "vec", repeated, tag = "3")]
     pub messages: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
-    /// A piece of a message that is too large for one part.
+    /// Fragment of a message that is too large for one frame.
     #[prost(bytes = "vec", tag = "4")]
     pub piece: ::prost::alloc::vec::Vec<u8>,
-    /// The piece is its message's last.
+    /// Whether this is the last fragment of the message.
     #[prost(bool, tag = "5")]
     pub is_last: bool,
 }
@@ -3897,7 +3900,7 @@ pub mod raft_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Served on the nodes' port to those that show a manager's certificate.
+    /// Raft transport. Served on the cluster port; requires a manager certificate.
     #[derive(Debug, Clone)]
     pub struct RaftClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -3978,8 +3981,8 @@ pub mod raft_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Carries raft's messages one way, for as long as the connection holds. The
-        /// first part names the sender.
+        /// Streams Raft messages in one direction for the lifetime of the connection. The first frame
+        /// identifies the sender.
         pub async fn step(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RaftPart>,
@@ -4013,14 +4016,14 @@ pub mod raft_server {
     /// Generated trait containing gRPC methods that should be implemented for use with RaftServer.
     #[async_trait]
     pub trait Raft: std::marker::Send + std::marker::Sync + 'static {
-        /// Carries raft's messages one way, for as long as the connection holds. The
-        /// first part names the sender.
+        /// Streams Raft messages in one direction for the lifetime of the connection. The first frame
+        /// identifies the sender.
         async fn step(
             &self,
             request: tonic::Request<tonic::Streaming<super::RaftPart>>,
         ) -> std::result::Result<tonic::Response<super::StepResponse>, tonic::Status>;
     }
-    /// Served on the nodes' port to those that show a manager's certificate.
+    /// Raft transport. Served on the cluster port; requires a manager certificate.
     #[derive(Debug)]
     pub struct RaftServer<T> {
         inner: Arc<T>,
@@ -4229,8 +4232,8 @@ pub struct GetClusterResponse {
     pub created_at: ::core::option::Option<::prost_types::Timestamp>,
     #[prost(string, tag = "4")]
     pub root_pem: ::prost::alloc::string::String,
-    /// While the root is being replaced: the new one, and the names of the nodes
-    /// that have no certificate of it yet.
+    /// New root CA certificate during a rotation. `waiting_for` lists the nodes that do not yet have a
+    /// certificate signed by it.
     #[prost(string, tag = "5")]
     pub next_root_pem: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "6")]
@@ -4248,7 +4251,8 @@ impl ::prost::Name for GetClusterResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpdateClusterRequest {
-    /// Unset: as it is.
+    /// Heartbeat timeout after which a node is marked down. Unset fields of this request are left
+    /// unchanged.
     #[prost(message, optional, tag = "1")]
     pub node_down_after: ::core::option::Option<::prost_types::Duration>,
     #[prost(message, optional, tag = "2")]
@@ -4276,7 +4280,7 @@ impl ::prost::Name for UpdateClusterRequest {
 pub struct UpdateClusterResponse {
     #[prost(message, optional, tag = "1")]
     pub spec: ::core::option::Option<ClusterSpec>,
-    /// When autolock was turned on.
+    /// Unlock key, if this update enabled autolock.
     #[prost(string, tag = "2")]
     pub unlock_key: ::prost::alloc::string::String,
 }
@@ -4307,7 +4311,7 @@ impl ::prost::Name for GetUnlockKeyRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetUnlockKeyResponse {
-    /// Empty while autolock is off.
+    /// Unlock key. Empty if autolock is disabled.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
 }
@@ -4323,7 +4327,7 @@ impl ::prost::Name for GetUnlockKeyResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RotateCaRequest {
-    /// A root of the operator's own; empty: a new one is made.
+    /// Root CA certificate supplied by the operator. Generated if empty.
     #[prost(string, tag = "1")]
     pub cert_pem: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -4399,7 +4403,7 @@ pub struct GetInfoResponse {
     pub cluster_id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub version: ::prost::alloc::string::String,
-    /// The node that answers.
+    /// ID of the responding node.
     #[prost(string, tag = "3")]
     pub node_id: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
@@ -4426,12 +4430,12 @@ pub struct GetInfoResponse {
     pub listen_address: ::prost::alloc::string::String,
     #[prost(string, tag = "15")]
     pub advertise_address: ::prost::alloc::string::String,
-    /// "v2", "v1" or "hybrid".
+    /// Cgroup mode: "v2", "v1" or "hybrid".
     #[prost(string, tag = "16")]
     pub cgroups: ::prost::alloc::string::String,
     #[prost(string, tag = "17")]
     pub firewall: ::prost::alloc::string::String,
-    /// Of the kernel that it runs on: who has the same is on the same host.
+    /// Kernel boot ID. A client with the same boot ID is on the same host.
     #[prost(string, tag = "18")]
     pub boot_id: ::prost::alloc::string::String,
 }
@@ -4447,7 +4451,7 @@ impl ::prost::Name for GetInfoResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListNodesRequest {
-    /// Only those that meet all of these, as in a Placement.
+    /// Only list nodes that satisfy all of these placement constraints.
     #[prost(string, repeated, tag = "1")]
     pub constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -4478,7 +4482,7 @@ impl ::prost::Name for ListNodesResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetNodeRequest {
-    /// Name, id, or a unique prefix of an id.
+    /// Node name, ID or unique ID prefix.
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
 }
@@ -4511,7 +4515,7 @@ impl ::prost::Name for GetNodeResponse {
 pub struct UpdateNodeRequest {
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
-    /// Unset: as it is.
+    /// New availability. Unchanged if unset.
     #[prost(enumeration = "NodeAvailability", optional, tag = "2")]
     pub availability: ::core::option::Option<i32>,
     #[prost(btree_map = "string, string", tag = "3")]
@@ -4521,7 +4525,7 @@ pub struct UpdateNodeRequest {
     >,
     #[prost(string, repeated, tag = "4")]
     pub remove_labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// To a manager or a worker. Refused when too few managers would be left.
+    /// New role. Demotion fails if too few managers would remain.
     #[prost(enumeration = "NodeRole", optional, tag = "5")]
     pub role: ::core::option::Option<i32>,
 }
@@ -4554,7 +4558,7 @@ impl ::prost::Name for UpdateNodeResponse {
 pub struct RemoveNodeRequest {
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
-    /// Also one that is not down.
+    /// Remove the node even if it is not down.
     #[prost(bool, tag = "2")]
     pub force: bool,
 }
@@ -4585,10 +4589,10 @@ impl ::prost::Name for RemoveNodeResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetJoinTokenRequest {
-    /// Make a new one first; the old one is worth nothing any more.
+    /// Generate a new token and invalidate the old token.
     #[prost(bool, tag = "1")]
     pub rotate: bool,
-    /// As what hosts join with it.
+    /// Role of the nodes that join with the token.
     #[prost(enumeration = "NodeRole", tag = "2")]
     pub role: i32,
 }
@@ -4606,7 +4610,7 @@ impl ::prost::Name for GetJoinTokenRequest {
 pub struct GetJoinTokenResponse {
     #[prost(string, tag = "1")]
     pub token: ::prost::alloc::string::String,
-    /// Where managers listen for nodes.
+    /// Manager addresses that nodes can join through.
     #[prost(string, repeated, tag = "2")]
     pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -4624,12 +4628,12 @@ impl ::prost::Name for GetJoinTokenResponse {
 pub struct DeployStackRequest {
     #[prost(message, optional, tag = "1")]
     pub spec: ::core::option::Option<StackSpec>,
-    /// Also services go that the spec does not have and that are not known to have come
-    /// from the same source.
+    /// Remove services missing from the spec even if they are not known to have been deployed from the
+    /// same source.
     #[prost(bool, tag = "2")]
     pub prune: bool,
-    /// Whom nodes are to be at the registries of services' images, by the services' full names.
-    /// Services that are not named keep the login that they have.
+    /// Registry credentials for pulling images, keyed by full service name. Unlisted services keep
+    /// their current credentials.
     #[prost(btree_map = "string, message", tag = "3")]
     pub logins: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -4652,7 +4656,7 @@ pub struct DeployStackResponse {
     pub stack: ::core::option::Option<Stack>,
     #[prost(message, repeated, tag = "2")]
     pub services: ::prost::alloc::vec::Vec<Service>,
-    /// Full names of the services that this deploy created, changed and took away.
+    /// Full names of the services that this deployment created.
     #[prost(string, repeated, tag = "3")]
     pub created: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "4")]
@@ -4661,10 +4665,10 @@ pub struct DeployStackResponse {
     pub removed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "6")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Services of the stack that the spec does not have, and that stay.
+    /// Services of the stack that are missing from the spec but were not removed.
     #[prost(string, repeated, tag = "7")]
     pub left: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Services that the spec has under another name; they are updated.
+    /// Services that were renamed in the spec and updated in place.
     #[prost(message, repeated, tag = "8")]
     pub renamed: ::prost::alloc::vec::Vec<RenamedService>,
 }
@@ -4678,7 +4682,7 @@ impl ::prost::Name for DeployStackResponse {
         "/shoal.v1.DeployStackResponse".into()
     }
 }
-/// By full names.
+/// The old and new full names of a renamed service.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenamedService {
     #[prost(string, tag = "1")]
@@ -4744,7 +4748,7 @@ impl ::prost::Name for ListStacksResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveStackRequest {
-    /// Name or id.
+    /// Stack name or ID.
     #[prost(string, tag = "1")]
     pub stack: ::prost::alloc::string::String,
 }
@@ -4781,7 +4785,7 @@ impl ::prost::Name for RemoveStackResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListServicesRequest {
-    /// Name or id; empty: all.
+    /// Stack name or ID. Empty to list all services.
     #[prost(string, tag = "1")]
     pub stack: ::prost::alloc::string::String,
 }
@@ -4829,7 +4833,7 @@ impl ::prost::Name for ListServicesResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetServiceRequest {
-    /// Name, id, or a unique prefix of an id.
+    /// Service name, ID or unique ID prefix.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
 }
@@ -4862,10 +4866,11 @@ impl ::prost::Name for GetServiceResponse {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateServiceRequest {
-    /// Networks by name or id; payload_id fields empty: the newest of the name.
+    /// Service spec. Networks may be given by name or ID. An empty payload_id selects the latest
+    /// version of the named payload.
     #[prost(message, optional, tag = "1")]
     pub spec: ::core::option::Option<ServiceSpec>,
-    /// Whom nodes are to be at its image's registry.
+    /// Registry credentials that nodes use to pull the image.
     #[prost(message, optional, tag = "2")]
     pub login: ::core::option::Option<RegistryLogin>,
 }
@@ -4898,13 +4903,13 @@ impl ::prost::Name for CreateServiceResponse {
 pub struct UpdateServiceRequest {
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    /// Of the service that the new spec was made from; it is refused when the service
-    /// has changed since. 0: whatever it is now.
+    /// Service version that the new spec is based on. The update fails if the service has changed
+    /// since. 0 skips the check.
     #[prost(uint64, tag = "2")]
     pub version: u64,
     #[prost(message, optional, tag = "3")]
     pub spec: ::core::option::Option<ServiceSpec>,
-    /// Unset: as it is. Another one makes no new tasks.
+    /// New registry credentials. Unchanged if unset. Changing them does not replace tasks.
     #[prost(message, optional, tag = "4")]
     pub login: ::core::option::Option<RegistryLogin>,
 }
@@ -4937,7 +4942,7 @@ impl ::prost::Name for UpdateServiceResponse {
 pub struct RollbackServiceRequest {
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    /// 0: the one before the last.
+    /// Revision to restore, or 0 for the previous revision.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
 }
@@ -4955,10 +4960,10 @@ impl ::prost::Name for RollbackServiceRequest {
 pub struct RollbackServiceResponse {
     #[prost(message, optional, tag = "1")]
     pub service: ::core::option::Option<Service>,
-    /// The one that the service is again.
+    /// Revision that was restored.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
-    /// The service was so already.
+    /// Whether the service already matched that revision.
     #[prost(bool, tag = "3")]
     pub unchanged: bool,
 }
@@ -5008,7 +5013,7 @@ impl ::prost::Name for CreatePayloadResponse {
 pub struct UpdatePayloadRequest {
     #[prost(enumeration = "PayloadKind", tag = "1")]
     pub kind: i32,
-    /// Name or id.
+    /// Payload name or ID.
     #[prost(string, tag = "2")]
     pub payload: ::prost::alloc::string::String,
     #[prost(bytes = "vec", optional, tag = "3")]
@@ -5035,7 +5040,7 @@ impl ::prost::Name for UpdatePayloadRequest {
 pub struct UpdatePayloadResponse {
     #[prost(message, optional, tag = "1")]
     pub payload: ::core::option::Option<Payload>,
-    /// Services that are updated to it.
+    /// Services that are being updated to the new version.
     #[prost(string, repeated, tag = "2")]
     pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -5066,7 +5071,7 @@ impl ::prost::Name for ListPayloadsRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PayloadSummary {
-    /// Without data.
+    /// The payload, without its data.
     #[prost(message, optional, tag = "1")]
     pub payload: ::core::option::Option<Payload>,
     #[prost(uint64, tag = "2")]
@@ -5074,7 +5079,7 @@ pub struct PayloadSummary {
     /// Full names of the services that use any version.
     #[prost(string, repeated, tag = "3")]
     pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Versions that are kept.
+    /// Number of retained versions.
     #[prost(uint64, tag = "4")]
     pub versions: u64,
 }
@@ -5122,7 +5127,7 @@ impl ::prost::Name for GetPayloadRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetPayloadResponse {
-    /// A config with its data.
+    /// The payload. Data is included for configs.
     #[prost(message, optional, tag = "1")]
     pub payload: ::core::option::Option<Payload>,
     #[prost(message, optional, tag = "2")]
@@ -5234,7 +5239,7 @@ impl ::prost::Name for RemoveServiceResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListTasksRequest {
-    /// Names or ids; empty ones don't filter.
+    /// Filter by stack name or ID. Empty filters are ignored.
     #[prost(string, tag = "1")]
     pub stack: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -5296,7 +5301,7 @@ impl ::prost::Name for ListNetworksResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetNetworkRequest {
-    /// Name, id, or a unique prefix of an id.
+    /// Network name, ID or unique ID prefix.
     #[prost(string, tag = "1")]
     pub network: ::prost::alloc::string::String,
 }
@@ -5310,18 +5315,18 @@ impl ::prost::Name for GetNetworkRequest {
         "/shoal.v1.GetNetworkRequest".into()
     }
 }
-/// An address of a network that somebody has.
+/// An allocated IP address and its owner.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeldAddress {
     #[prost(string, tag = "1")]
     pub address: ::prost::alloc::string::String,
-    /// "service NAME", "task NAME.SLOT" or "container NAME on node NODE".
+    /// Description of the owner: "service NAME", "task NAME.SLOT" or "container NAME on node NODE".
     #[prost(string, tag = "2")]
     pub holder: ::prost::alloc::string::String,
-    /// The IPv6 address that goes with it; empty on a network without.
+    /// Corresponding IPv6 address. Empty if the network has no IPv6.
     #[prost(string, tag = "3")]
     pub address6: ::prost::alloc::string::String,
-    /// The holder's id and name.
+    /// ID of the owner.
     #[prost(string, tag = "4")]
     pub id: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
@@ -5428,7 +5433,7 @@ impl ::prost::Name for PruneRegistryRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PruneRegistryResponse {
-    /// REPOSITORY@DIGEST of each.
+    /// Removed manifests, as REPOSITORY@DIGEST.
     #[prost(string, repeated, tag = "1")]
     pub manifests: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -5444,13 +5449,13 @@ impl ::prost::Name for PruneRegistryResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PruneNetworksRequest {
-    /// Only those that were made before.
+    /// Only remove networks created before this time.
     #[prost(message, optional, tag = "1")]
     pub until: ::core::option::Option<::prost_types::Timestamp>,
-    /// NAME or NAME=VALUE: only those that have all.
+    /// Only remove networks that have all of these labels (NAME or NAME=VALUE).
     #[prost(string, repeated, tag = "2")]
     pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Only those that have none.
+    /// Only remove networks that have none of these labels.
     #[prost(string, repeated, tag = "3")]
     pub without_labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -5481,12 +5486,12 @@ impl ::prost::Name for PruneNetworksResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRequest {
-    /// Name or id of a stack, service or node; empty: the whole cluster.
+    /// Name or ID of the stack to watch. If all filters are empty, the whole cluster is watched.
     #[prost(string, tag = "1")]
     pub stack: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub service: ::prost::alloc::string::String,
-    /// Its tasks.
+    /// Name or ID of the node whose tasks to watch.
     #[prost(string, tag = "3")]
     pub node: ::prost::alloc::string::String,
 }
@@ -5521,7 +5526,7 @@ pub mod watch_event {
         Stack(super::Stack),
         #[prost(message, tag = "6")]
         Removed(super::RemovedObject),
-        /// All that existed when the watch began has been sent.
+        /// Marks the end of the initial snapshot.
         #[prost(bool, tag = "7")]
         Synced(bool),
     }
@@ -5538,7 +5543,7 @@ impl ::prost::Name for WatchEvent {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemovedObject {
-    /// "node", "service", "task", "network" or "stack".
+    /// Object type: "node", "service", "task", "network" or "stack".
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -5558,8 +5563,8 @@ impl ::prost::Name for RemovedObject {
 pub struct WatchRolloutRequest {
     #[prost(message, repeated, tag = "1")]
     pub services: ::prost::alloc::vec::Vec<AwaitedService>,
-    /// All must have been as asked for this long: a program that ends right after its
-    /// start is not up.
+    /// How long all services must stay converged. This catches processes that exit right after
+    /// starting.
     #[prost(message, optional, tag = "2")]
     pub monitor: ::core::option::Option<::prost_types::Duration>,
 }
@@ -5573,7 +5578,7 @@ impl ::prost::Name for WatchRolloutRequest {
         "/shoal.v1.WatchRolloutRequest".into()
     }
 }
-/// A service as the change has left it that is waited for.
+/// A service to wait for, as it was immediately after the change.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AwaitedService {
     #[prost(string, tag = "1")]
@@ -5584,11 +5589,11 @@ pub struct AwaitedService {
     pub spec_version: u64,
     #[prost(uint64, tag = "4")]
     pub job_iteration: u64,
-    /// When the change was made: what has failed before is no news.
+    /// Time of the change. Earlier task failures are ignored.
     #[prost(message, optional, tag = "5")]
     pub since: ::core::option::Option<::prost_types::Timestamp>,
-    /// Its update was paused, and the change has left it so: its tasks tell how it is, of
-    /// whichever spec.
+    /// Whether the service's update remained paused after the change. If so, tasks of all spec
+    /// versions count toward progress.
     #[prost(bool, tag = "6")]
     pub paused: bool,
 }
@@ -5604,12 +5609,12 @@ impl ::prost::Name for AwaitedService {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RolloutStatus {
-    /// Nothing follows but on one that is under way.
+    /// Rollout state. The stream ends once the rollout is done or has failed.
     #[prost(enumeration = "RolloutState", tag = "1")]
     pub state: i32,
     #[prost(message, repeated, tag = "2")]
     pub services: ::prost::alloc::vec::Vec<ServiceProgress>,
-    /// Why it has failed, or what stands in the way.
+    /// Reasons why the rollout failed or is blocked.
     #[prost(string, repeated, tag = "3")]
     pub reasons: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -5627,15 +5632,15 @@ impl ::prost::Name for RolloutStatus {
 pub struct ServiceProgress {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Tasks that are as wanted, and tasks wanted.
+    /// Number of tasks that have reached the target state.
     #[prost(uint64, tag = "2")]
     pub up: u64,
     #[prost(uint64, tag = "3")]
     pub wanted: u64,
-    /// As what they are wanted.
+    /// Target state of the tasks.
     #[prost(enumeration = "TaskState", tag = "4")]
     pub state: i32,
-    /// What the slowest one does.
+    /// Current activity of the slowest task.
     #[prost(string, tag = "5")]
     pub doing: ::prost::alloc::string::String,
 }
@@ -5651,13 +5656,13 @@ impl ::prost::Name for ServiceProgress {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchHistoryRequest {
-    /// Unset: only what happens from now on.
+    /// Start time. If unset, only new events are sent.
     #[prost(message, optional, tag = "1")]
     pub since: ::core::option::Option<::prost_types::Timestamp>,
-    /// Unset: without end.
+    /// End time. If unset, the stream continues indefinitely.
     #[prost(message, optional, tag = "2")]
     pub until: ::core::option::Option<::prost_types::Timestamp>,
-    /// Only what came after that entry: to go on where another stream has ended.
+    /// Only send entries after this entry number. Used to resume an interrupted stream.
     #[prost(uint64, tag = "3")]
     pub after: u64,
 }
@@ -5675,7 +5680,7 @@ impl ::prost::Name for WatchHistoryRequest {
 pub struct LogOptions {
     #[prost(bool, tag = "1")]
     pub follow: bool,
-    /// Lines from the end of each task's log; negative: all.
+    /// Number of lines from the end of each task's log. Negative for all lines.
     #[prost(int64, tag = "2")]
     pub tail: i64,
     #[prost(message, optional, tag = "3")]
@@ -5695,7 +5700,7 @@ impl ::prost::Name for LogOptions {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogsRequest {
-    /// One of the three: names or ids.
+    /// Stack name or ID. Set exactly one of `stack`, `service` and `task`.
     #[prost(string, tag = "1")]
     pub stack: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -5729,17 +5734,18 @@ pub struct LogEntry {
     pub time: ::core::option::Option<::prost_types::Timestamp>,
     #[prost(enumeration = "LogStream", tag = "6")]
     pub stream: i32,
-    /// Without the newline.
+    /// Log line, without the trailing newline.
     #[prost(bytes = "vec", tag = "7")]
     pub line: ::prost::alloc::vec::Vec<u8>,
-    /// The manager could not get more from somewhere; not a log line.
+    /// Error that the manager encountered while collecting logs. If set, this entry is not a log line.
     #[prost(string, tag = "8")]
     pub error: ::prost::alloc::string::String,
-    /// The line has no end: its program ended there, or it has more than 1 MiB and goes on in the next entry.
+    /// Whether the line lacks a newline, because the process exited or because the line exceeds 1 MiB
+    /// and continues in the next entry.
     #[prost(bool, tag = "9")]
     pub unfinished: bool,
-    /// How much this run of the container had written before, to standard output and to standard error. Only
-    /// where the lines before may be gone from the log: rotated away, or lost to a full disk.
+    /// Positions in stdout and stderr before this entry, for the current run of the container. Only
+    /// set if preceding lines may have been lost to log rotation or a full disk.
     #[prost(message, repeated, tag = "10")]
     pub after: ::prost::alloc::vec::Vec<StreamPlace>,
 }
@@ -5753,13 +5759,13 @@ impl ::prost::Name for LogEntry {
         "/shoal.v1.LogEntry".into()
     }
 }
-/// How far a stream has come.
+/// A position in an output stream.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StreamPlace {
-    /// Lines that have ended.
+    /// Number of complete lines.
     #[prost(uint64, tag = "1")]
     pub lines: u64,
-    /// Bytes of the next.
+    /// Number of bytes after the last complete line.
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
 }
@@ -6009,7 +6015,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "UpdateNode"));
             self.inner.unary(req, path, codec).await
         }
-        /// Its tasks are made anew elsewhere; its certificate is worth nothing any more.
+        /// Removes a node, revokes its certificate and reschedules its tasks.
         pub async fn remove_node(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveNodeRequest>,
@@ -6034,7 +6040,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "RemoveNode"));
             self.inner.unary(req, path, codec).await
         }
-        /// What a host is started with to join the cluster.
+        /// Returns the token that a host needs to join the cluster.
         pub async fn get_join_token(
             &mut self,
             request: impl tonic::IntoRequest<super::GetJoinTokenRequest>,
@@ -6059,7 +6065,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "GetJoinToken"));
             self.inner.unary(req, path, codec).await
         }
-        /// Creates the stack or makes it what the spec says; one atomic change.
+        /// Atomically creates a stack or updates it to match the spec.
         pub async fn deploy_stack(
             &mut self,
             request: impl tonic::IntoRequest<super::DeployStackRequest>,
@@ -6108,7 +6114,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "ListStacks"));
             self.inner.unary(req, path, codec).await
         }
-        /// Starts the removal; watch the stack to see it gone.
+        /// Starts removing a stack. Watch the stack to wait for completion.
         pub async fn remove_stack(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveStackRequest>,
@@ -6205,8 +6211,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "CreateService"));
             self.inner.unary(req, path, codec).await
         }
-        /// Begins a rolling update when tasks are to be replaced, and goes on with one
-        /// that was paused.
+        /// Updates a service. Starts a rolling update if tasks must be replaced, and resumes a paused
+        /// update.
         pub async fn update_service(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateServiceRequest>,
@@ -6231,7 +6237,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "UpdateService"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes the service what it was at an earlier revision.
+        /// Rolls a service back to an earlier revision.
         pub async fn rollback_service(
             &mut self,
             request: impl tonic::IntoRequest<super::RollbackServiceRequest>,
@@ -6304,7 +6310,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "RemoveService"));
             self.inner.unary(req, path, codec).await
         }
-        /// Payloads are secrets and configs; a secret's data are never shown.
+        /// Creates a payload, such as a secret or config. The API never returns a secret's data.
         pub async fn create_payload(
             &mut self,
             request: impl tonic::IntoRequest<super::CreatePayloadRequest>,
@@ -6329,7 +6335,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "CreatePayload"));
             self.inner.unary(req, path, codec).await
         }
-        /// New data are a new version: services that use the payload are updated to it.
+        /// Updates a payload. New data creates a new version, and services that use the payload are
+        /// updated to it.
         pub async fn update_payload(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdatePayloadRequest>,
@@ -6354,7 +6361,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "UpdatePayload"));
             self.inner.unary(req, path, codec).await
         }
-        /// The newest version of each.
+        /// Lists the latest version of each payload.
         pub async fn list_payloads(
             &mut self,
             request: impl tonic::IntoRequest<super::ListPayloadsRequest>,
@@ -6403,7 +6410,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "GetPayload"));
             self.inner.unary(req, path, codec).await
         }
-        /// Refused while a service uses it.
+        /// Removes a payload. Fails if a service uses it.
         pub async fn remove_payload(
             &mut self,
             request: impl tonic::IntoRequest<super::RemovePayloadRequest>,
@@ -6428,8 +6435,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "RemovePayload"));
             self.inner.unary(req, path, codec).await
         }
-        /// Removes manifests from the cluster's registry that no tag, no service as it is or was, and
-        /// no other manifest names.
+        /// Removes manifests from the cluster registry that are not referenced by a tag, a current or past
+        /// service revision, or another manifest.
         pub async fn prune_registry(
             &mut self,
             request: impl tonic::IntoRequest<super::PruneRegistryRequest>,
@@ -6550,7 +6557,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "CreateNetwork"));
             self.inner.unary(req, path, codec).await
         }
-        /// Refused while a service or task uses it.
+        /// Removes a network. Fails if a service or task uses it.
         pub async fn remove_network(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveNetworkRequest>,
@@ -6575,7 +6582,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "RemoveNetwork"));
             self.inner.unary(req, path, codec).await
         }
-        /// Removes all that are of no stack and that nothing uses.
+        /// Removes all unused networks that do not belong to a stack.
         pub async fn prune_networks(
             &mut self,
             request: impl tonic::IntoRequest<super::PruneNetworksRequest>,
@@ -6600,7 +6607,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "PruneNetworks"));
             self.inner.unary(req, path, codec).await
         }
-        /// First what there is, then one event with `synced`, then changes.
+        /// Streams the existing objects, then a `synced` event, then subsequent changes.
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchRequest>,
@@ -6622,8 +6629,8 @@ pub mod control_client {
             req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "Watch"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// How far services are on their way to what a change has asked of them, until they
-        /// are there or won't be. Any manager goes on with the same request.
+        /// Streams rollout progress until the services converge or fail. An interrupted watch can be
+        /// resumed by sending the same request to any manager.
         pub async fn watch_rollout(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchRolloutRequest>,
@@ -6648,7 +6655,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "WatchRollout"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// What has happened lately, then what happens.
+        /// Streams recent cluster events, then new events as they occur.
         pub async fn watch_history(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchHistoryRequest>,
@@ -6742,7 +6749,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "UpdateCluster"));
             self.inner.unary(req, path, codec).await
         }
-        /// What a locked manager is unlocked with.
+        /// Returns the key that unlocks a locked manager.
         pub async fn get_unlock_key(
             &mut self,
             request: impl tonic::IntoRequest<super::GetUnlockKeyRequest>,
@@ -6767,7 +6774,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "GetUnlockKey"));
             self.inner.unary(req, path, codec).await
         }
-        /// Begins to replace the cluster's root; GetCluster tells how far it is.
+        /// Starts a root CA rotation. GetCluster reports its progress.
         pub async fn rotate_ca(
             &mut self,
             request: impl tonic::IntoRequest<super::RotateCaRequest>,
@@ -6791,8 +6798,7 @@ pub mod control_client {
             req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "RotateCa"));
             self.inner.unary(req, path, codec).await
         }
-        /// Everything that the managers keep, as of now, in the form that
-        /// `agent --restore` reads.
+        /// Streams a snapshot of the cluster state in the format read by `agent --restore`.
         pub async fn backup(
             &mut self,
             request: impl tonic::IntoRequest<super::BackupRequest>,
@@ -6851,7 +6857,7 @@ pub mod control_server {
             tonic::Response<super::UpdateNodeResponse>,
             tonic::Status,
         >;
-        /// Its tasks are made anew elsewhere; its certificate is worth nothing any more.
+        /// Removes a node, revokes its certificate and reschedules its tasks.
         async fn remove_node(
             &self,
             request: tonic::Request<super::RemoveNodeRequest>,
@@ -6859,7 +6865,7 @@ pub mod control_server {
             tonic::Response<super::RemoveNodeResponse>,
             tonic::Status,
         >;
-        /// What a host is started with to join the cluster.
+        /// Returns the token that a host needs to join the cluster.
         async fn get_join_token(
             &self,
             request: tonic::Request<super::GetJoinTokenRequest>,
@@ -6867,7 +6873,7 @@ pub mod control_server {
             tonic::Response<super::GetJoinTokenResponse>,
             tonic::Status,
         >;
-        /// Creates the stack or makes it what the spec says; one atomic change.
+        /// Atomically creates a stack or updates it to match the spec.
         async fn deploy_stack(
             &self,
             request: tonic::Request<super::DeployStackRequest>,
@@ -6882,7 +6888,7 @@ pub mod control_server {
             tonic::Response<super::ListStacksResponse>,
             tonic::Status,
         >;
-        /// Starts the removal; watch the stack to see it gone.
+        /// Starts removing a stack. Watch the stack to wait for completion.
         async fn remove_stack(
             &self,
             request: tonic::Request<super::RemoveStackRequest>,
@@ -6911,8 +6917,8 @@ pub mod control_server {
             tonic::Response<super::CreateServiceResponse>,
             tonic::Status,
         >;
-        /// Begins a rolling update when tasks are to be replaced, and goes on with one
-        /// that was paused.
+        /// Updates a service. Starts a rolling update if tasks must be replaced, and resumes a paused
+        /// update.
         async fn update_service(
             &self,
             request: tonic::Request<super::UpdateServiceRequest>,
@@ -6920,7 +6926,7 @@ pub mod control_server {
             tonic::Response<super::UpdateServiceResponse>,
             tonic::Status,
         >;
-        /// Makes the service what it was at an earlier revision.
+        /// Rolls a service back to an earlier revision.
         async fn rollback_service(
             &self,
             request: tonic::Request<super::RollbackServiceRequest>,
@@ -6942,7 +6948,7 @@ pub mod control_server {
             tonic::Response<super::RemoveServiceResponse>,
             tonic::Status,
         >;
-        /// Payloads are secrets and configs; a secret's data are never shown.
+        /// Creates a payload, such as a secret or config. The API never returns a secret's data.
         async fn create_payload(
             &self,
             request: tonic::Request<super::CreatePayloadRequest>,
@@ -6950,7 +6956,8 @@ pub mod control_server {
             tonic::Response<super::CreatePayloadResponse>,
             tonic::Status,
         >;
-        /// New data are a new version: services that use the payload are updated to it.
+        /// Updates a payload. New data creates a new version, and services that use the payload are
+        /// updated to it.
         async fn update_payload(
             &self,
             request: tonic::Request<super::UpdatePayloadRequest>,
@@ -6958,7 +6965,7 @@ pub mod control_server {
             tonic::Response<super::UpdatePayloadResponse>,
             tonic::Status,
         >;
-        /// The newest version of each.
+        /// Lists the latest version of each payload.
         async fn list_payloads(
             &self,
             request: tonic::Request<super::ListPayloadsRequest>,
@@ -6973,7 +6980,7 @@ pub mod control_server {
             tonic::Response<super::GetPayloadResponse>,
             tonic::Status,
         >;
-        /// Refused while a service uses it.
+        /// Removes a payload. Fails if a service uses it.
         async fn remove_payload(
             &self,
             request: tonic::Request<super::RemovePayloadRequest>,
@@ -6981,8 +6988,8 @@ pub mod control_server {
             tonic::Response<super::RemovePayloadResponse>,
             tonic::Status,
         >;
-        /// Removes manifests from the cluster's registry that no tag, no service as it is or was, and
-        /// no other manifest names.
+        /// Removes manifests from the cluster registry that are not referenced by a tag, a current or past
+        /// service revision, or another manifest.
         async fn prune_registry(
             &self,
             request: tonic::Request<super::PruneRegistryRequest>,
@@ -7018,7 +7025,7 @@ pub mod control_server {
             tonic::Response<super::CreateNetworkResponse>,
             tonic::Status,
         >;
-        /// Refused while a service or task uses it.
+        /// Removes a network. Fails if a service or task uses it.
         async fn remove_network(
             &self,
             request: tonic::Request<super::RemoveNetworkRequest>,
@@ -7026,7 +7033,7 @@ pub mod control_server {
             tonic::Response<super::RemoveNetworkResponse>,
             tonic::Status,
         >;
-        /// Removes all that are of no stack and that nothing uses.
+        /// Removes all unused networks that do not belong to a stack.
         async fn prune_networks(
             &self,
             request: tonic::Request<super::PruneNetworksRequest>,
@@ -7040,7 +7047,7 @@ pub mod control_server {
             >
             + std::marker::Send
             + 'static;
-        /// First what there is, then one event with `synced`, then changes.
+        /// Streams the existing objects, then a `synced` event, then subsequent changes.
         async fn watch(
             &self,
             request: tonic::Request<super::WatchRequest>,
@@ -7051,8 +7058,8 @@ pub mod control_server {
             >
             + std::marker::Send
             + 'static;
-        /// How far services are on their way to what a change has asked of them, until they
-        /// are there or won't be. Any manager goes on with the same request.
+        /// Streams rollout progress until the services converge or fail. An interrupted watch can be
+        /// resumed by sending the same request to any manager.
         async fn watch_rollout(
             &self,
             request: tonic::Request<super::WatchRolloutRequest>,
@@ -7066,7 +7073,7 @@ pub mod control_server {
             >
             + std::marker::Send
             + 'static;
-        /// What has happened lately, then what happens.
+        /// Streams recent cluster events, then new events as they occur.
         async fn watch_history(
             &self,
             request: tonic::Request<super::WatchHistoryRequest>,
@@ -7098,7 +7105,7 @@ pub mod control_server {
             tonic::Response<super::UpdateClusterResponse>,
             tonic::Status,
         >;
-        /// What a locked manager is unlocked with.
+        /// Returns the key that unlocks a locked manager.
         async fn get_unlock_key(
             &self,
             request: tonic::Request<super::GetUnlockKeyRequest>,
@@ -7106,7 +7113,7 @@ pub mod control_server {
             tonic::Response<super::GetUnlockKeyResponse>,
             tonic::Status,
         >;
-        /// Begins to replace the cluster's root; GetCluster tells how far it is.
+        /// Starts a root CA rotation. GetCluster reports its progress.
         async fn rotate_ca(
             &self,
             request: tonic::Request<super::RotateCaRequest>,
@@ -7120,8 +7127,7 @@ pub mod control_server {
             >
             + std::marker::Send
             + 'static;
-        /// Everything that the managers keep, as of now, in the form that
-        /// `agent --restore` reads.
+        /// Streams a snapshot of the cluster state in the format read by `agent --restore`.
         async fn backup(
             &self,
             request: tonic::Request<super::BackupRequest>,
@@ -8914,8 +8920,7 @@ pub mod lock_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Of a manager that can't start before it is given the unlock key. Served on the
-    /// node's own socket alone.
+    /// Unlocks a manager that needs the unlock key to start. Served only on the node's local socket.
     #[derive(Debug, Clone)]
     pub struct LockClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -9034,8 +9039,7 @@ pub mod lock_server {
             request: tonic::Request<super::UnlockRequest>,
         ) -> std::result::Result<tonic::Response<super::UnlockResponse>, tonic::Status>;
     }
-    /// Of a manager that can't start before it is given the unlock key. Served on the
-    /// node's own socket alone.
+    /// Unlocks a manager that needs the unlock key to start. Served only on the node's local socket.
     #[derive(Debug)]
     pub struct LockServer<T> {
         inner: Arc<T>,
@@ -9210,7 +9214,7 @@ pub mod agent_message {
         Heartbeat(super::Heartbeat),
         #[prost(message, tag = "3")]
         Status(super::StatusUpdate),
-        /// Sequence number of the assignments that are now in force on the node.
+        /// Acknowledges the assignments that the node has applied.
         #[prost(message, tag = "4")]
         Ack(super::AssignmentsAck),
         #[prost(message, tag = "5")]
@@ -9229,8 +9233,8 @@ impl ::prost::Name for AgentMessage {
         "/shoal.v1.AgentMessage".into()
     }
 }
-/// Manifests and indexes of the node's images: in a session's first report all of them, then what
-/// has changed. Each is told by the first 16 bytes of its digest, one after the other.
+/// Manifests and indexes stored on the node. A session's first report is complete; later reports are
+/// deltas. Each field is a concatenation of 16-byte digest prefixes.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ImageReport {
     #[prost(bytes = "vec", tag = "1")]
@@ -9248,13 +9252,13 @@ impl ::prost::Name for ImageReport {
         "/shoal.v1.ImageReport".into()
     }
 }
-/// What decides which tasks the node can have, and what others have of it.
+/// Node-local state that affects scheduling and other nodes.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Inventory {
     /// Named volumes.
     #[prost(string, repeated, tag = "1")]
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// See NodeStatus.
+    /// Reason why the node cannot accept tasks; see NodeStatus.
     #[prost(message, optional, tag = "2")]
     pub unschedulable_reason: ::core::option::Option<UnschedulableReason>,
     #[prost(message, repeated, tag = "3")]
@@ -9278,10 +9282,10 @@ pub struct Hello {
     pub advertise_address: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "3")]
     pub description: ::core::option::Option<NodeDescription>,
-    /// Of the protocol between nodes.
+    /// Version of the node-to-node protocol.
     #[prost(uint32, tag = "4")]
     pub protocol: u32,
-    /// See NodeStatus.
+    /// Reason why the node cannot accept tasks; see NodeStatus.
     #[prost(message, optional, tag = "5")]
     pub unschedulable_reason: ::core::option::Option<UnschedulableReason>,
 }
@@ -9297,7 +9301,7 @@ impl ::prost::Name for Hello {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Heartbeat {
-    /// Counts the session's heartbeats.
+    /// Sequence number of the heartbeat within the session.
     #[prost(uint64, tag = "1")]
     pub number: u64,
 }
@@ -9373,10 +9377,10 @@ pub mod manager_message {
         Assignments(super::Assignments),
         #[prost(message, tag = "3")]
         LogSubscription(super::LogSubscription),
-        /// This manager is not the leader; go to that address.
+        /// This manager is not the leader. The agent should reconnect to the given address.
         #[prost(message, tag = "4")]
         Redirect(super::Redirect),
-        /// What the cluster makes of the node has changed.
+        /// Updated cluster membership information for the node.
         #[prost(message, tag = "5")]
         Standing(super::Standing),
         #[prost(message, tag = "6")]
@@ -9393,26 +9397,26 @@ impl ::prost::Name for ManagerMessage {
         "/shoal.v1.ManagerMessage".into()
     }
 }
-/// What the cluster makes of a node, and what the node needs to know of it.
+/// A node's role and the cluster information that it needs as a member.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Standing {
     #[prost(enumeration = "NodeRole", tag = "1")]
     pub role: i32,
-    /// A manager's number among the managers.
+    /// Raft member ID, if the node is a manager.
     #[prost(uint64, tag = "2")]
     pub raft_id: u64,
-    /// Where managers are to be found.
+    /// Addresses of the managers.
     #[prost(string, repeated, tag = "3")]
     pub managers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Digests of the roots that it is to trust. When it trusts others, it asks for a
-    /// new certificate.
+    /// Digests of the root CAs to trust. If the node's trusted roots differ, it requests a new
+    /// certificate.
     #[prost(string, repeated, tag = "4")]
     pub trusted_roots: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// From its last heartbeat that was heard on, it may run tasks of services that
-    /// ask for fencing for this long.
+    /// Fencing lease: how long after its last acknowledged heartbeat the node may keep running tasks
+    /// of services that use fencing.
     #[prost(message, optional, tag = "5")]
     pub lease: ::core::option::Option<::prost_types::Duration>,
-    /// The managers' ids: who may reach into the node's containers.
+    /// Node IDs of the managers, which are authorized to access this node's containers.
     #[prost(string, repeated, tag = "6")]
     pub manager_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// IDs of removed nodes whose certificates may still be valid. The node denies
@@ -9432,7 +9436,7 @@ impl ::prost::Name for Standing {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeartbeatAck {
-    /// Of the heartbeat.
+    /// Sequence number of the acknowledged heartbeat.
     #[prost(uint64, tag = "1")]
     pub number: u64,
 }
@@ -9450,7 +9454,7 @@ impl ::prost::Name for HeartbeatAck {
 pub struct Welcome {
     #[prost(string, tag = "1")]
     pub node_id: ::prost::alloc::string::String,
-    /// The agent sends a heartbeat this often.
+    /// Interval between the agent's heartbeats.
     #[prost(message, optional, tag = "2")]
     pub heartbeat_period: ::core::option::Option<::prost_types::Duration>,
     #[prost(message, optional, tag = "3")]
@@ -9483,19 +9487,21 @@ impl ::prost::Name for Redirect {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Assignments {
-    /// Full: what is not listed is not wanted. Else changes to sequence - 1.
+    /// Whether this is a full snapshot that replaces all assignments. Otherwise it is a delta from
+    /// `sequence - 1`.
     #[prost(bool, tag = "1")]
     pub full: bool,
     #[prost(uint64, tag = "2")]
     pub sequence: u64,
-    /// All of them, and those below, are done as one: their order says nothing.
+    /// Changes, applied as one batch together with `shared`. Their order is not significant.
     #[prost(message, repeated, tag = "3")]
     pub changes: ::prost::alloc::vec::Vec<AssignmentChange>,
-    /// What many nodes are told alike: each an AssignmentChange, written once for all of them.
+    /// Pre-encoded AssignmentChange messages that are identical for many nodes, so that they are
+    /// encoded only once.
     #[prost(bytes = "bytes", repeated, tag = "4")]
     pub shared: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// In full ones that managers have sent: the cluster's. Those of another epoch may never have known
-    /// the tasks that they do not list.
+    /// Cluster epoch, set in full snapshots from managers. Managers of a different epoch may never
+    /// have known about the tasks that they omit.
     #[prost(uint64, optional, tag = "5")]
     pub epoch: ::core::option::Option<u64>,
 }
@@ -9509,15 +9515,15 @@ impl ::prost::Name for Assignments {
         "/shoal.v1.Assignments".into()
     }
 }
-/// Another node.
+/// Another node in the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Peer {
     #[prost(string, tag = "1")]
     pub node_id: ::prost::alloc::string::String,
-    /// Where it is to be found, as HOST:PORT.
+    /// Advertised address as HOST:PORT.
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
-    /// The managers have not heard of it for too long. Its containers may run on.
+    /// Whether the node's heartbeat has timed out. Its containers may still be running.
     #[prost(bool, tag = "3")]
     pub silent: bool,
 }
@@ -9555,7 +9561,7 @@ pub mod assignment_change {
         RemoveNetwork(::prost::alloc::string::String),
         #[prost(string, tag = "6")]
         RemoveFrontend(::prost::alloc::string::String),
-        /// A secret or config of one of its tasks.
+        /// A secret or config used by a task on this node.
         #[prost(message, tag = "7")]
         Payload(super::Payload),
         #[prost(string, tag = "8")]
@@ -9564,14 +9570,14 @@ pub mod assignment_change {
         Peer(super::Peer),
         #[prost(string, tag = "10")]
         RemovePeer(::prost::alloc::string::String),
-        /// A single container, of this node or of another, on a network that is here.
+        /// A standalone container, on any node, that is attached to a network present on this node.
         #[prost(message, tag = "11")]
         Container(super::Container),
         #[prost(string, tag = "12")]
         RemoveContainer(::prost::alloc::string::String),
         #[prost(message, tag = "13")]
         Endpoint(super::Endpoint),
-        /// By its task.
+        /// Task ID of the endpoint to remove.
         #[prost(string, tag = "14")]
         RemoveEndpoint(::prost::alloc::string::String),
     }
@@ -9590,13 +9596,13 @@ impl ::prost::Name for AssignmentChange {
 pub struct PlaceContainerRequest {
     #[prost(string, tag = "1")]
     pub container_id: ::prost::alloc::string::String,
-    /// What it is called on all of them; the first is its name.
+    /// DNS names on all networks. The first is the container name.
     #[prost(string, repeated, tag = "2")]
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// By name or id. None: it leaves all networks.
+    /// Networks by name or ID. Empty to detach from all networks.
     #[prost(message, repeated, tag = "3")]
     pub networks: ::prost::alloc::vec::Vec<NetworkAttachmentSpec>,
-    /// Its names are resolved while it does.
+    /// Whether the container is running. Its DNS names only resolve while it runs.
     #[prost(bool, tag = "4")]
     pub running: bool,
 }
@@ -9612,7 +9618,7 @@ impl ::prost::Name for PlaceContainerRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PlaceContainerResponse {
-    /// In the order of the request.
+    /// Network attachments, in request order.
     #[prost(message, repeated, tag = "1")]
     pub networks: ::prost::alloc::vec::Vec<NetworkAttachment>,
 }
@@ -9630,13 +9636,15 @@ impl ::prost::Name for PlaceContainerResponse {
 pub struct FindBlobRequest {
     #[prost(string, tag = "1")]
     pub digest: ::prost::alloc::string::String,
-    /// The manifest of the image that it is a part of; empty for a manifest or an index.
+    /// Digest of the manifest that references the blob. Empty if the blob is itself a manifest or
+    /// index.
     #[prost(string, tag = "2")]
     pub manifest: ::prost::alloc::string::String,
-    /// Nodes that did not serve.
+    /// Nodes to exclude because they failed to serve the blob.
     #[prost(string, repeated, tag = "3")]
     pub avoid: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The registry has failed it: it is to have it from those who came later.
+    /// Move the caller to the end of the download queue because its registry pull failed, so that it
+    /// can download from nodes that started later.
     #[prost(bool, tag = "4")]
     pub last: bool,
 }
@@ -9652,7 +9660,7 @@ impl ::prost::Name for FindBlobRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FindBlobResponse {
-    /// The best first. None: the registry is to be asked.
+    /// Sources in order of preference. If empty, pull from the registry.
     #[prost(message, repeated, tag = "1")]
     pub sources: ::prost::alloc::vec::Vec<BlobSource>,
 }
@@ -9666,12 +9674,12 @@ impl ::prost::Name for FindBlobResponse {
         "/shoal.v1.FindBlobResponse".into()
     }
 }
-/// A node that has a blob, or is getting it.
+/// A node that has a blob or is downloading it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BlobSource {
     #[prost(string, tag = "1")]
     pub node_id: ::prost::alloc::string::String,
-    /// HOST:PORT
+    /// Node address as HOST:PORT.
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
 }
@@ -9689,7 +9697,7 @@ impl ::prost::Name for BlobSource {
 pub struct EndSearchRequest {
     #[prost(string, tag = "1")]
     pub digest: ::prost::alloc::string::String,
-    /// The node has it.
+    /// Whether the node obtained the blob.
     #[prost(bool, tag = "2")]
     pub found: bool,
 }
@@ -9715,13 +9723,13 @@ impl ::prost::Name for EndSearchResponse {
         "/shoal.v1.EndSearchResponse".into()
     }
 }
-/// What others know an image by.
+/// The digests and names that identify an image across the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KnownImage {
-    /// Its manifests and indexes, as in ImageReport.
+    /// Digest prefixes of the image's manifests and indexes, encoded as in ImageReport.
     #[prost(bytes = "vec", tag = "1")]
     pub documents: ::prost::alloc::vec::Vec<u8>,
-    /// Its names with a tag, in full: docker.io/library/app:1.0
+    /// Fully qualified tags, such as docker.io/library/app:1.0.
     #[prost(string, repeated, tag = "2")]
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -9752,7 +9760,7 @@ impl ::prost::Name for CheckImagesRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckImagesResponse {
-    /// In the order of the request: whether a service needs it and too few other nodes have it.
+    /// For each image, in request order: whether a service needs it and too few other nodes have it.
     #[prost(bool, repeated, tag = "1")]
     pub needed: ::prost::alloc::vec::Vec<bool>,
 }
@@ -9766,18 +9774,18 @@ impl ::prost::Name for CheckImagesResponse {
         "/shoal.v1.CheckImagesResponse".into()
     }
 }
-/// What is gone of an image.
+/// An image that was untagged or deleted.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemovedImage {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// Names that it has lost.
+    /// Tags that were removed.
     #[prost(string, repeated, tag = "2")]
     pub untagged: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The image itself is gone.
+    /// Whether the image itself was deleted.
     #[prost(bool, tag = "3")]
     pub deleted: bool,
-    /// Why, when nobody has asked for it.
+    /// Reason for an automatic removal.
     #[prost(string, tag = "4")]
     pub reason: ::prost::alloc::string::String,
 }
@@ -9822,12 +9830,12 @@ impl ::prost::Name for TellRemovedImagesResponse {
 pub struct LogSubscription {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// Tasks of this node; empty with close.
+    /// IDs of the tasks on this node to read logs from. Empty if `close` is set.
     #[prost(string, repeated, tag = "2")]
     pub task_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, optional, tag = "3")]
     pub options: ::core::option::Option<LogOptions>,
-    /// The reader went away.
+    /// Cancels the subscription because the subscriber disconnected.
     #[prost(bool, tag = "4")]
     pub close: bool,
 }
@@ -9847,7 +9855,7 @@ pub struct PublishLogsRequest {
     pub subscription_id: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "2")]
     pub entries: ::prost::alloc::vec::Vec<LogEntry>,
-    /// Last message: why it ended early, empty when all was sent.
+    /// Error that ended the stream early. Only set in the last message.
     #[prost(string, tag = "3")]
     pub error: ::prost::alloc::string::String,
 }
@@ -9964,8 +9972,8 @@ pub mod dispatcher_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// One stream for as long as the agent is connected. The agent's first
-        /// message is Hello.
+        /// Opens a session that lasts as long as the agent is connected. The agent's first message must be
+        /// Hello.
         pub async fn session(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::AgentMessage>,
@@ -9990,7 +9998,8 @@ pub mod dispatcher_client {
                 .insert(GrpcMethod::new("shoal.v1.Dispatcher", "Session"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Answers a LogSubscription; the manager ends it when nobody reads on.
+        /// Publishes log entries for a LogSubscription. The manager closes the stream when the subscriber
+        /// disconnects.
         pub async fn publish_logs(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
@@ -10017,8 +10026,8 @@ pub mod dispatcher_client {
                 .insert(GrpcMethod::new("shoal.v1.Dispatcher", "PublishLogs"));
             self.inner.client_streaming(req, path, codec).await
         }
-        /// Says which networks of the cluster a single container of the node is on. It keeps
-        /// the addresses that it has.
+        /// Sets the cluster networks that a standalone container on this node is attached to. Existing
+        /// attachments keep their addresses.
         pub async fn place_container(
             &mut self,
             request: impl tonic::IntoRequest<super::PlaceContainerRequest>,
@@ -10043,8 +10052,8 @@ pub mod dispatcher_client {
                 .insert(GrpcMethod::new("shoal.v1.Dispatcher", "PlaceContainer"));
             self.inner.unary(req, path, codec).await
         }
-        /// Which nodes to ask for a part of an image. Others are sent to whoever asks, until it
-        /// says that it does not look for it any more.
+        /// Returns the nodes to download a blob from. The caller is itself offered to other nodes as a
+        /// source until it ends its search.
         pub async fn find_blob(
             &mut self,
             request: impl tonic::IntoRequest<super::FindBlobRequest>,
@@ -10069,7 +10078,7 @@ pub mod dispatcher_client {
                 .insert(GrpcMethod::new("shoal.v1.Dispatcher", "FindBlob"));
             self.inner.unary(req, path, codec).await
         }
-        /// A node has got what it was looking for, or has given it up.
+        /// Reports that the node has finished or abandoned a blob download.
         pub async fn end_search(
             &mut self,
             request: impl tonic::IntoRequest<super::EndSearchRequest>,
@@ -10094,7 +10103,7 @@ pub mod dispatcher_client {
                 .insert(GrpcMethod::new("shoal.v1.Dispatcher", "EndSearch"));
             self.inner.unary(req, path, codec).await
         }
-        /// Which images a node that needs room must keep for others.
+        /// Returns which images a node must keep for other nodes when it frees disk space.
         pub async fn check_images(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckImagesRequest>,
@@ -10119,7 +10128,7 @@ pub mod dispatcher_client {
                 .insert(GrpcMethod::new("shoal.v1.Dispatcher", "CheckImages"));
             self.inner.unary(req, path, codec).await
         }
-        /// Images are gone from a node, for people to read in the history.
+        /// Records the removal of images from a node in the event history.
         pub async fn tell_removed_images(
             &mut self,
             request: impl tonic::IntoRequest<super::TellRemovedImagesRequest>,
@@ -10165,13 +10174,14 @@ pub mod dispatcher_server {
             >
             + std::marker::Send
             + 'static;
-        /// One stream for as long as the agent is connected. The agent's first
-        /// message is Hello.
+        /// Opens a session that lasts as long as the agent is connected. The agent's first message must be
+        /// Hello.
         async fn session(
             &self,
             request: tonic::Request<tonic::Streaming<super::AgentMessage>>,
         ) -> std::result::Result<tonic::Response<Self::SessionStream>, tonic::Status>;
-        /// Answers a LogSubscription; the manager ends it when nobody reads on.
+        /// Publishes log entries for a LogSubscription. The manager closes the stream when the subscriber
+        /// disconnects.
         async fn publish_logs(
             &self,
             request: tonic::Request<tonic::Streaming<super::PublishLogsRequest>>,
@@ -10179,8 +10189,8 @@ pub mod dispatcher_server {
             tonic::Response<super::PublishLogsResponse>,
             tonic::Status,
         >;
-        /// Says which networks of the cluster a single container of the node is on. It keeps
-        /// the addresses that it has.
+        /// Sets the cluster networks that a standalone container on this node is attached to. Existing
+        /// attachments keep their addresses.
         async fn place_container(
             &self,
             request: tonic::Request<super::PlaceContainerRequest>,
@@ -10188,8 +10198,8 @@ pub mod dispatcher_server {
             tonic::Response<super::PlaceContainerResponse>,
             tonic::Status,
         >;
-        /// Which nodes to ask for a part of an image. Others are sent to whoever asks, until it
-        /// says that it does not look for it any more.
+        /// Returns the nodes to download a blob from. The caller is itself offered to other nodes as a
+        /// source until it ends its search.
         async fn find_blob(
             &self,
             request: tonic::Request<super::FindBlobRequest>,
@@ -10197,7 +10207,7 @@ pub mod dispatcher_server {
             tonic::Response<super::FindBlobResponse>,
             tonic::Status,
         >;
-        /// A node has got what it was looking for, or has given it up.
+        /// Reports that the node has finished or abandoned a blob download.
         async fn end_search(
             &self,
             request: tonic::Request<super::EndSearchRequest>,
@@ -10205,7 +10215,7 @@ pub mod dispatcher_server {
             tonic::Response<super::EndSearchResponse>,
             tonic::Status,
         >;
-        /// Which images a node that needs room must keep for others.
+        /// Returns which images a node must keep for other nodes when it frees disk space.
         async fn check_images(
             &self,
             request: tonic::Request<super::CheckImagesRequest>,
@@ -10213,7 +10223,7 @@ pub mod dispatcher_server {
             tonic::Response<super::CheckImagesResponse>,
             tonic::Status,
         >;
-        /// Images are gone from a node, for people to read in the history.
+        /// Records the removal of images from a node in the event history.
         async fn tell_removed_images(
             &self,
             request: tonic::Request<super::TellRemovedImagesRequest>,
@@ -10690,7 +10700,7 @@ impl ::prost::Name for CheckLoginResponse {
 pub struct ResolveImageRequest {
     #[prost(string, tag = "1")]
     pub reference: ::prost::alloc::string::String,
-    /// As for a pull.
+    /// Registry credentials; see PullImageRequest.
     #[prost(message, optional, tag = "2")]
     pub login: ::core::option::Option<RegistryLogin>,
 }
@@ -10706,10 +10716,12 @@ impl ::prost::Name for ResolveImageRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResolveImageResponse {
-    /// Of an image that was made on this node, its manifest's: other nodes have it from here.
+    /// Resolved digest. For a locally built image this is the manifest digest, and other nodes pull
+    /// the image from this node.
     #[prost(string, tag = "1")]
     pub digest: ::prost::alloc::string::String,
-    /// The registry is away: this is what it has told this node last, and others may know of a newer one.
+    /// Whether the registry was unreachable and the digest is this node's last known value, which may
+    /// be stale.
     #[prost(bool, tag = "2")]
     pub remembered: bool,
 }
@@ -10727,10 +10739,10 @@ impl ::prost::Name for ResolveImageResponse {
 pub struct PullImageRequest {
     #[prost(string, tag = "1")]
     pub reference: ::prost::alloc::string::String,
-    /// Unset: the node's own.
+    /// Platform to pull. Defaults to the node's platform.
     #[prost(message, optional, tag = "2")]
     pub platform: ::core::option::Option<Platform>,
-    /// Whom to be at its registry; unset: the cluster's login, if there is one.
+    /// Registry credentials. Defaults to the cluster's credentials for the registry, if any.
     #[prost(message, optional, tag = "3")]
     pub login: ::core::option::Option<RegistryLogin>,
 }
@@ -10748,8 +10760,8 @@ impl ::prost::Name for PullImageRequest {
 pub struct LayerProgress {
     #[prost(string, tag = "1")]
     pub digest: ::prost::alloc::string::String,
-    /// "waiting", "downloading", "exists", "done"; of a push "packing", "uploading" and, when the registry
-    /// had it in another repository, "mounted".
+    /// Layer state: "waiting", "downloading", "exists" or "done". Pushes also use "packing",
+    /// "uploading" and "mounted" (cross-repository blob mount).
     #[prost(string, tag = "2")]
     pub state: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
@@ -10776,7 +10788,7 @@ pub struct PullImageProgress {
 pub mod pull_image_progress {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Progress {
-        /// The manifest is known: what is going to be pulled.
+        /// Digest that the reference resolved to.
         #[prost(string, tag = "1")]
         ResolvedDigest(::prost::alloc::string::String),
         #[prost(message, tag = "2")]
@@ -10797,10 +10809,10 @@ impl ::prost::Name for PullImageProgress {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PushImageRequest {
-    /// With a tag.
+    /// Image reference, including a tag.
     #[prost(string, tag = "1")]
     pub reference: ::prost::alloc::string::String,
-    /// As for a pull.
+    /// Registry credentials; see PullImageRequest.
     #[prost(message, optional, tag = "2")]
     pub login: ::core::option::Option<RegistryLogin>,
 }
@@ -10825,7 +10837,7 @@ pub mod push_image_progress {
     pub enum Progress {
         #[prost(message, tag = "1")]
         Layer(super::LayerProgress),
-        /// It is there, and the registry knows it by this digest.
+        /// Digest of the image in the registry, sent when the push completes.
         #[prost(string, tag = "2")]
         Done(::prost::alloc::string::String),
     }
@@ -10840,19 +10852,19 @@ impl ::prost::Name for PushImageProgress {
         "/shoal.v1.PushImageProgress".into()
     }
 }
-/// A file or folder that the caller holds open, read in place.
+/// A file or directory that the client holds open, so that the agent can read it directly.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeldFile {
-    /// The caller's descriptor.
+    /// File descriptor number in the client process.
     #[prost(uint32, tag = "1")]
     pub descriptor: u32,
-    /// Which one it is, as stat(2) has it: another host or process may have others by that number, and is then asked
-    /// to send what is in it (FAILED_PRECONDITION).
+    /// Device and inode numbers from stat(2). If they do not match, for example because the client is
+    /// remote, the call fails with FAILED_PRECONDITION and the client must upload the contents.
     #[prost(uint64, tag = "2")]
     pub device: u64,
     #[prost(uint64, tag = "3")]
     pub inode: u64,
-    /// As people call it, for messages.
+    /// Display path for error messages.
     #[prost(string, tag = "4")]
     pub path: ::prost::alloc::string::String,
 }
@@ -10866,7 +10878,7 @@ impl ::prost::Name for HeldFile {
         "/shoal.v1.HeldFile".into()
     }
 }
-/// An archive that the caller gives.
+/// Archive input from the client.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ArchivePart {
     #[prost(oneof = "archive_part::Part", tags = "1, 2")]
@@ -10876,10 +10888,10 @@ pub struct ArchivePart {
 pub mod archive_part {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Part {
-        /// The next bytes of it.
+        /// Next chunk of the archive.
         #[prost(bytes, tag = "1")]
         Data(::prost::bytes::Bytes),
-        /// All of it.
+        /// The whole archive, as a file that the client holds open.
         #[prost(message, tag = "2")]
         File(super::HeldFile),
     }
@@ -10896,7 +10908,7 @@ impl ::prost::Name for ArchivePart {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ImportImageHeader {
-    /// Name and tag to give the image; empty: none.
+    /// Name and tag for the image. Empty for an untagged image.
     #[prost(string, tag = "1")]
     pub reference: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "2")]
@@ -10905,7 +10917,7 @@ pub struct ImportImageHeader {
     pub entrypoint: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "4")]
     pub env: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// "8080/tcp"
+    /// Ports to expose, such as "8080/tcp".
     #[prost(string, repeated, tag = "5")]
     pub expose: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "6")]
@@ -10917,13 +10929,13 @@ pub struct ImportImageHeader {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Instructions of a Dockerfile that change how it is run: "ENV A=b".
+    /// Dockerfile instructions to apply to the image config, such as "ENV A=b".
     #[prost(string, repeated, tag = "9")]
     pub changes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What the image's history says; empty: that it was imported.
+    /// Comment for the image history. Defaults to a note that the image was imported.
     #[prost(string, tag = "10")]
     pub comment: ::prost::alloc::string::String,
-    /// What it runs on; unset: the node's own.
+    /// Image platform. Defaults to the node's platform.
     #[prost(message, optional, tag = "11")]
     pub platform: ::core::option::Option<Platform>,
 }
@@ -10979,7 +10991,7 @@ impl ::prost::Name for ImportImageResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListImagesRequest {
-    /// Only those that have all of these: "NAME" or "NAME=VALUE".
+    /// Only list images that have all of these labels ("NAME" or "NAME=VALUE").
     #[prost(string, repeated, tag = "1")]
     pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -11015,12 +11027,12 @@ pub struct ImageSummary {
     pub id: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "2")]
     pub tags: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// NAME@DIGEST as pulled.
+    /// Repository digests the image was pulled with, as NAME@DIGEST.
     #[prost(string, repeated, tag = "3")]
     pub digests: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, optional, tag = "4")]
     pub created: ::core::option::Option<::prost_types::Timestamp>,
-    /// Bytes its unpacked layers hold.
+    /// Total size of the unpacked layers in bytes.
     #[prost(uint64, tag = "5")]
     pub size: u64,
     #[prost(message, optional, tag = "6")]
@@ -11038,7 +11050,7 @@ impl ::prost::Name for ImageSummary {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveImageRequest {
-    /// Tag, digest, id, or a unique prefix of an id.
+    /// Image tag, digest, ID or unique ID prefix.
     #[prost(string, tag = "1")]
     pub image: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
@@ -11058,7 +11070,7 @@ impl ::prost::Name for RemoveImageRequest {
 pub struct RemoveImageResponse {
     #[prost(string, repeated, tag = "1")]
     pub untagged: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Ids of images whose content is gone.
+    /// IDs of the deleted images.
     #[prost(string, repeated, tag = "2")]
     pub deleted: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -11074,10 +11086,10 @@ impl ::prost::Name for RemoveImageResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TagImageRequest {
-    /// As for a removal.
+    /// Tag, digest, ID or unique ID prefix of the source image.
     #[prost(string, tag = "1")]
     pub image: ::prost::alloc::string::String,
-    /// NAME\[:TAG\]; taken from whatever image has it.
+    /// New NAME\[:TAG\]. If another image has this tag, the tag is moved.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
 }
@@ -11120,13 +11132,13 @@ impl ::prost::Name for InspectImageRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ImageLayer {
-    /// Digest of its archive, without compression.
+    /// Digest of the uncompressed layer archive.
     #[prost(string, tag = "1")]
     pub diff_id: ::prost::alloc::string::String,
-    /// Bytes that its files hold.
+    /// Total size of the layer's files in bytes.
     #[prost(uint64, tag = "2")]
     pub size: u64,
-    /// Bytes that the node's disk has of it, with the archive that it came as.
+    /// Disk usage in bytes, including the layer's original archive.
     #[prost(uint64, tag = "3")]
     pub disk_bytes: u64,
 }
@@ -11144,12 +11156,12 @@ impl ::prost::Name for ImageLayer {
 pub struct InspectImageResponse {
     #[prost(message, optional, tag = "1")]
     pub image: ::core::option::Option<ImageSummary>,
-    /// The image's configuration as it came (OCI image-spec, config.md), as JSON.
+    /// Unmodified image config as JSON (OCI image-spec, config.md).
     #[prost(string, tag = "2")]
     pub config: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub manifest_digest: ::prost::alloc::string::String,
-    /// Lowest first.
+    /// Layers, base layer first.
     #[prost(message, repeated, tag = "4")]
     pub layers: ::prost::alloc::vec::Vec<ImageLayer>,
 }
@@ -11165,16 +11177,16 @@ impl ::prost::Name for InspectImageResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PruneImagesRequest {
-    /// Also those that have a tag.
+    /// Also remove tagged images.
     #[prost(bool, tag = "1")]
     pub all: bool,
-    /// Only those that were made before.
+    /// Only remove images created before this time.
     #[prost(message, optional, tag = "2")]
     pub until: ::core::option::Option<::prost_types::Timestamp>,
-    /// NAME or NAME=VALUE: only those that have all.
+    /// Only remove images that have all of these labels (NAME or NAME=VALUE).
     #[prost(string, repeated, tag = "3")]
     pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Only those that have none.
+    /// Only remove images that have none of these labels.
     #[prost(string, repeated, tag = "4")]
     pub without_labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -11196,8 +11208,8 @@ pub struct PruneImagesResponse {
     pub deleted: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint64, tag = "3")]
     pub freed_bytes: u64,
-    /// Ids of images that would have gone, but that services need, as they are or to go back to, and
-    /// that too few other nodes have.
+    /// IDs of images that were kept because a service needs them, now or for rollback, and too few
+    /// other nodes have a copy.
     #[prost(string, repeated, tag = "4")]
     pub needed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -11213,7 +11225,7 @@ impl ::prost::Name for PruneImagesResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SaveImagesRequest {
-    /// By name or id; a name without a tag: all tags of its repository.
+    /// Image names or IDs. A name without a tag selects all tags of the repository.
     #[prost(string, repeated, tag = "1")]
     pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -11248,7 +11260,7 @@ pub struct LoadedImage {
     pub id: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "2")]
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Those of its names that meant another image until now, each with that one's id.
+    /// Tags that were moved from another image, each mapped to the previous image's ID.
     #[prost(btree_map = "string, string", tag = "3")]
     pub taken_from: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -11282,7 +11294,7 @@ impl ::prost::Name for LoadImagesResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VerifyImagesRequest {
-    /// Empty: all.
+    /// Images to verify. Empty for all images.
     #[prost(string, repeated, tag = "1")]
     pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -11419,7 +11431,7 @@ pub mod images_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Asks a registry whether it takes the login. Nothing is kept of it.
+        /// Verifies credentials with a registry without storing them.
         pub async fn check_login(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckLoginRequest>,
@@ -11444,7 +11456,7 @@ pub mod images_client {
                 .insert(GrpcMethod::new("shoal.v1.Images", "CheckLogin"));
             self.inner.unary(req, path, codec).await
         }
-        /// What a name means now, so that all nodes have the same bytes.
+        /// Resolves an image reference to a digest, so that all nodes run the same image.
         pub async fn resolve_image(
             &mut self,
             request: impl tonic::IntoRequest<super::ResolveImageRequest>,
@@ -11492,7 +11504,7 @@ pub mod images_client {
             req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Images", "PullImage"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Sends an image to the registry that its name says.
+        /// Pushes an image to the registry in its reference.
         pub async fn push_image(
             &mut self,
             request: impl tonic::IntoRequest<super::PushImageRequest>,
@@ -11516,7 +11528,7 @@ pub mod images_client {
             req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Images", "PushImage"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// First a header, then the archive.
+        /// Creates an image from a filesystem archive. The client sends a header, then the archive.
         pub async fn import_image(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
@@ -11636,7 +11648,7 @@ pub mod images_client {
                 .insert(GrpcMethod::new("shoal.v1.Images", "InspectImage"));
             self.inner.unary(req, path, codec).await
         }
-        /// Removes images that no container is made of, and that no service needs from this node.
+        /// Removes images that no container uses and no service needs from this node.
         pub async fn prune_images(
             &mut self,
             request: impl tonic::IntoRequest<super::PruneImagesRequest>,
@@ -11661,7 +11673,7 @@ pub mod images_client {
                 .insert(GrpcMethod::new("shoal.v1.Images", "PruneImages"));
             self.inner.unary(req, path, codec).await
         }
-        /// One tar archive, which others read as well.
+        /// Exports images as a single tar archive that other container tools can load.
         pub async fn save_images(
             &mut self,
             request: impl tonic::IntoRequest<super::SaveImagesRequest>,
@@ -11710,7 +11722,7 @@ pub mod images_client {
                 .insert(GrpcMethod::new("shoal.v1.Images", "LoadImages"));
             self.inner.client_streaming(req, path, codec).await
         }
-        /// Reads images again and compares them with their digests.
+        /// Verifies stored images against their digests.
         pub async fn verify_images(
             &mut self,
             request: impl tonic::IntoRequest<super::VerifyImagesRequest>,
@@ -11750,7 +11762,7 @@ pub mod images_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ImagesServer.
     #[async_trait]
     pub trait Images: std::marker::Send + std::marker::Sync + 'static {
-        /// Asks a registry whether it takes the login. Nothing is kept of it.
+        /// Verifies credentials with a registry without storing them.
         async fn check_login(
             &self,
             request: tonic::Request<super::CheckLoginRequest>,
@@ -11758,7 +11770,7 @@ pub mod images_server {
             tonic::Response<super::CheckLoginResponse>,
             tonic::Status,
         >;
-        /// What a name means now, so that all nodes have the same bytes.
+        /// Resolves an image reference to a digest, so that all nodes run the same image.
         async fn resolve_image(
             &self,
             request: tonic::Request<super::ResolveImageRequest>,
@@ -11782,12 +11794,12 @@ pub mod images_server {
             >
             + std::marker::Send
             + 'static;
-        /// Sends an image to the registry that its name says.
+        /// Pushes an image to the registry in its reference.
         async fn push_image(
             &self,
             request: tonic::Request<super::PushImageRequest>,
         ) -> std::result::Result<tonic::Response<Self::PushImageStream>, tonic::Status>;
-        /// First a header, then the archive.
+        /// Creates an image from a filesystem archive. The client sends a header, then the archive.
         async fn import_image(
             &self,
             request: tonic::Request<tonic::Streaming<super::ImportImageRequest>>,
@@ -11823,7 +11835,7 @@ pub mod images_server {
             tonic::Response<super::InspectImageResponse>,
             tonic::Status,
         >;
-        /// Removes images that no container is made of, and that no service needs from this node.
+        /// Removes images that no container uses and no service needs from this node.
         async fn prune_images(
             &self,
             request: tonic::Request<super::PruneImagesRequest>,
@@ -11837,7 +11849,7 @@ pub mod images_server {
             >
             + std::marker::Send
             + 'static;
-        /// One tar archive, which others read as well.
+        /// Exports images as a single tar archive that other container tools can load.
         async fn save_images(
             &self,
             request: tonic::Request<super::SaveImagesRequest>,
@@ -11849,7 +11861,7 @@ pub mod images_server {
             tonic::Response<super::LoadImagesResponse>,
             tonic::Status,
         >;
-        /// Reads images again and compares them with their digests.
+        /// Verifies stored images against their digests.
         async fn verify_images(
             &self,
             request: tonic::Request<super::VerifyImagesRequest>,
@@ -12564,10 +12576,10 @@ pub struct ReadBlobRequest {
     pub digest: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub offset: u64,
-    /// Bytes; no more than 1 MiB are sent at once.
+    /// Number of bytes to read. A response contains at most 1 MiB.
     #[prost(uint64, tag = "3")]
     pub length: u64,
-    /// The digest is a layer's own: whichever blob holds it on that node is meant.
+    /// Treat `digest` as a layer's diff ID and read whichever blob stores that layer on the node.
     #[prost(bool, tag = "4")]
     pub any_form: bool,
 }
@@ -12583,10 +12595,10 @@ impl ::prost::Name for ReadBlobRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadBlobResponse {
-    /// None yet, when the node is still getting them: ask again.
+    /// The requested bytes. Empty if the node has not downloaded them yet; the client should retry.
     #[prost(bytes = "bytes", tag = "1")]
     pub data: ::prost::bytes::Bytes,
-    /// Bytes of the whole; unset while the node is getting it.
+    /// Total blob size in bytes. Unset while the node is downloading the blob.
     #[prost(uint64, optional, tag = "2")]
     pub size: ::core::option::Option<u64>,
 }
@@ -12691,8 +12703,8 @@ pub mod blobs_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// A part of an image's manifest, configuration or compressed layer that the node has or is
-        /// getting. Whoever gets it checks it.
+        /// Reads a byte range of a manifest, image config or compressed layer that the node has or is
+        /// downloading. The client must verify the digest.
         pub async fn read_blob(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadBlobRequest>,
@@ -12729,8 +12741,8 @@ pub mod blobs_server {
     /// Generated trait containing gRPC methods that should be implemented for use with BlobsServer.
     #[async_trait]
     pub trait Blobs: std::marker::Send + std::marker::Sync + 'static {
-        /// A part of an image's manifest, configuration or compressed layer that the node has or is
-        /// getting. Whoever gets it checks it.
+        /// Reads a byte range of a manifest, image config or compressed layer that the node has or is
+        /// downloading. The client must verify the digest.
         async fn read_blob(
             &self,
             request: tonic::Request<super::ReadBlobRequest>,
@@ -12909,10 +12921,10 @@ pub mod build_request {
     pub enum Request {
         #[prost(message, tag = "1")]
         Spec(super::BuildSpec),
-        /// The next piece of a context that is sent.
+        /// Next chunk of a context archive.
         #[prost(message, tag = "2")]
         Archive(super::ContextArchive),
-        /// The next piece of one that is listed.
+        /// Next batch of the file list of an incrementally synced context.
         #[prost(message, tag = "3")]
         List(super::ContextList),
     }
@@ -12929,10 +12941,10 @@ impl ::prost::Name for BuildRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ContextList {
-    /// Which of the contexts; empty: the main one.
+    /// Context name. Empty for the main context.
     #[prost(string, tag = "1")]
     pub context: ::prost::alloc::string::String,
-    /// Each folder before what is in it. None: that was all of it.
+    /// File entries, with each directory before its contents. An empty batch ends the list.
     #[prost(message, repeated, tag = "2")]
     pub files: ::prost::alloc::vec::Vec<ListedFile>,
 }
@@ -12948,10 +12960,11 @@ impl ::prost::Name for ContextList {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListedFile {
-    /// From the context's top.
+    /// Path relative to the context root.
     #[prost(bytes = "vec", tag = "1")]
     pub path: ::prost::alloc::vec::Vec<u8>,
-    /// Another whenever anything about a regular file is. Empty: that can't be told, or it is none.
+    /// Opaque fingerprint that changes whenever the file or its metadata changes. Empty if unavailable
+    /// or if this is not a regular file.
     #[prost(bytes = "vec", tag = "2")]
     pub version: ::prost::alloc::vec::Vec<u8>,
     #[prost(bool, tag = "3")]
@@ -12967,12 +12980,14 @@ impl ::prost::Name for ListedFile {
         "/shoal.v1.ListedFile".into()
     }
 }
-/// The answer to a list: the archive has all that the agent has not kept.
+/// Response to a file list: the files that the agent has cached. The client must upload all other
+/// files.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeptFiles {
     #[prost(string, tag = "1")]
     pub context: ::prost::alloc::string::String,
-    /// A bit for each of the list, from the lowest of the first byte on. Those that there is none for are missing.
+    /// Bitmap with one bit per listed file, starting at the least significant bit of the first byte.
+    /// Files beyond the end of the bitmap are not cached.
     #[prost(bytes = "vec", tag = "2")]
     pub bits: ::prost::alloc::vec::Vec<u8>,
 }
@@ -12988,10 +13003,10 @@ impl ::prost::Name for KeptFiles {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ContextArchive {
-    /// Which of the contexts; empty: the main one.
+    /// Context name. Empty for the main context.
     #[prost(string, tag = "1")]
     pub context: ::prost::alloc::string::String,
-    /// Of a tar archive, packed as others pack them or not at all. Empty: that was all of it.
+    /// Chunk of an optionally compressed tar archive. An empty chunk ends the archive.
     #[prost(bytes = "bytes", tag = "2")]
     pub data: ::prost::bytes::Bytes,
 }
@@ -13007,8 +13022,9 @@ impl ::prost::Name for ContextArchive {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BuildContext {
-    /// Folders that containers write to, on whatever node, besides those that the agent knows: absolute, and without links.
-    /// No link leads out of one that lies in `folder`.
+    /// Container-writable directories on any node, in addition to those known to the agent, as
+    /// absolute paths without symlinks. If such a directory is inside the context, symlinks may not
+    /// escape it.
     #[prost(bytes = "vec", repeated, tag = "6")]
     pub written: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
     #[prost(oneof = "build_context::Source", tags = "1, 2, 3, 4, 5")]
@@ -13020,16 +13036,17 @@ pub mod build_context {
     pub enum Source {
         #[prost(message, tag = "1")]
         Folder(super::HeldFile),
-        /// It follows as an archive.
+        /// The client uploads the context as an archive.
         #[prost(bool, tag = "2")]
         Sent(bool),
-        /// A repository ("<https://….git#BRANCH:FOLDER">) or an archive at an address.
+        /// URL of a Git repository ("<https://….git#BRANCH:DIR">) or an archive.
         #[prost(string, tag = "3")]
         Url(::prost::alloc::string::String),
-        /// The files of an image.
+        /// Image whose root filesystem is the context.
         #[prost(string, tag = "4")]
         Image(::prost::alloc::string::String),
-        /// A folder that the agent keeps a copy of, by this name. Its list follows, and after the answer an archive.
+        /// Name under which the agent caches an incrementally synced directory. The client sends the
+        /// file list, waits for the response, then uploads the missing files.
         #[prost(string, tag = "5")]
         Listed(::prost::alloc::string::String),
     }
@@ -13062,14 +13079,14 @@ impl ::prost::Name for BuildSecret {
         "/shoal.v1.BuildSecret".into()
     }
 }
-/// A socket of an ssh agent, by its path as the caller sees it.
+/// An SSH agent socket, identified by its path as seen by the client.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BuildSsh {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub socket: ::prost::alloc::string::String,
-    /// As stat(2) gives them: a socket with others is refused.
+    /// Device and inode numbers from stat(2). The socket is rejected if they do not match.
     #[prost(uint64, tag = "3")]
     pub device: u64,
     #[prost(uint64, tag = "4")]
@@ -13087,21 +13104,22 @@ impl ::prost::Name for BuildSsh {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BuildSpec {
-    /// Unset: there are no files.
+    /// Main build context. Unset for an empty context.
     #[prost(message, optional, tag = "1")]
     pub context: ::core::option::Option<BuildContext>,
-    /// By name, for FROM, --from and `RUN --mount=from=`.
+    /// Named contexts for FROM, --from and `RUN --mount=from=`.
     #[prost(btree_map = "string, message", tag = "2")]
     pub additional_contexts: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
         BuildContext,
     >,
-    /// The text, and the name that messages have for it. Unset text: a file of the context's, "Dockerfile" by default.
+    /// Dockerfile contents. If unset, the file `dockerfile_name` (default "Dockerfile") is read from
+    /// the context. The name is also used in diagnostics.
     #[prost(string, optional, tag = "3")]
     pub dockerfile: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, tag = "4")]
     pub dockerfile_name: ::prost::alloc::string::String,
-    /// What the context's .dockerignore would say; unset: it is read from the context.
+    /// Contents of .dockerignore. If unset, the file is read from the context.
     #[prost(string, optional, tag = "5")]
     pub ignore: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, tag = "6")]
@@ -13118,7 +13136,7 @@ pub struct BuildSpec {
     >,
     #[prost(string, repeated, tag = "9")]
     pub tags: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Empty: the node's own.
+    /// Target platforms. Defaults to the node's platform.
     #[prost(message, repeated, tag = "10")]
     pub platforms: ::prost::alloc::vec::Vec<Platform>,
     #[prost(message, repeated, tag = "11")]
@@ -13127,34 +13145,35 @@ pub struct BuildSpec {
     pub ssh: ::prost::alloc::vec::Vec<BuildSsh>,
     #[prost(bool, tag = "13")]
     pub no_cache: bool,
-    /// Stages whose steps run again.
+    /// Stages to build without the cache.
     #[prost(string, repeated, tag = "14")]
     pub no_cache_filter: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Ask registries for the base images, also when they are here.
+    /// Pull base images even if they exist locally.
     #[prost(bool, tag = "15")]
     pub pull: bool,
-    /// Of RUN steps: "", "default", "host" or "none".
+    /// Network mode for RUN steps: "", "default", "host" or "none".
     #[prost(string, tag = "16")]
     pub network: ::prost::alloc::string::String,
-    /// "HOST:ADDRESS", or "host-gateway" as the address.
+    /// Extra /etc/hosts entries as "HOST:ADDRESS". The address may be "host-gateway".
     #[prost(string, repeated, tag = "17")]
     pub extra_hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Others' results that steps may be taken from: "type=registry,ref=…", or an image's name.
+    /// External cache sources: "type=registry,ref=…" or an image name.
     #[prost(string, repeated, tag = "18")]
     pub cache_from: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "19")]
     pub cache_to: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Of all that is made; unset: when it was made. Seconds since 1970 (reproducible-builds.org).
+    /// Timestamp for all build output, in seconds since the Unix epoch (reproducible-builds.org).
+    /// Defaults to the build time.
     #[prost(int64, optional, tag = "20")]
     pub source_date_epoch: ::core::option::Option<i64>,
     #[prost(uint64, tag = "21")]
     pub shm_size_bytes: u64,
     #[prost(message, repeated, tag = "22")]
     pub ulimits: ::prost::alloc::vec::Vec<Ulimit>,
-    /// What RUN may ask for: "security.insecure", "network.host".
+    /// Entitlements granted to RUN steps: "security.insecure", "network.host".
     #[prost(string, repeated, tag = "23")]
     pub entitlements: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The caller's logins, by registry.
+    /// The client's credentials, keyed by registry.
     #[prost(btree_map = "string, message", tag = "24")]
     pub logins: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -13162,7 +13181,7 @@ pub struct BuildSpec {
     >,
     #[prost(message, optional, tag = "25")]
     pub output: ::core::option::Option<BuildOutput>,
-    /// Say what the Dockerfile gets wrong, and build nothing.
+    /// Lint the Dockerfile without building.
     #[prost(bool, tag = "26")]
     pub check: bool,
 }
@@ -13196,15 +13215,15 @@ pub mod build_output {
     )]
     #[repr(i32)]
     pub enum Kind {
-        /// It is among the node's images.
+        /// Store the result in the node's image store.
         Image = 0,
-        /// Its files alone, as a tar archive.
+        /// Export the root filesystem as a tar archive.
         Files = 1,
-        /// An image layout, as a tar archive (OCI image-spec, image-layout.md).
+        /// Export an OCI image layout as a tar archive (OCI image-spec, image-layout.md).
         Oci = 2,
-        /// What `docker load` reads.
+        /// Export an archive for `docker load`.
         Docker = 3,
-        /// Nothing is kept but the cache.
+        /// Only populate the build cache.
         None = 4,
     }
     impl Kind {
@@ -13259,7 +13278,7 @@ pub mod build_progress {
         Log(super::BuildLog),
         #[prost(message, tag = "3")]
         Warning(super::BuildWarning),
-        /// What was asked for, as an archive.
+        /// Next chunk of the exported archive.
         #[prost(bytes, tag = "4")]
         Archive(::prost::bytes::Bytes),
         #[prost(message, tag = "5")]
@@ -13278,12 +13297,12 @@ impl ::prost::Name for BuildProgress {
         "/shoal.v1.BuildProgress".into()
     }
 }
-/// A step, each time when its state changes.
+/// Status of a build step, sent on every state change.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BuildStep {
     #[prost(uint32, tag = "1")]
     pub number: u32,
-    /// "\[build 2/5\] RUN make"
+    /// Display name, such as "\[build 2/5\] RUN make".
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     #[prost(enumeration = "build_step::State", tag = "3")]
@@ -13292,10 +13311,10 @@ pub struct BuildStep {
     pub started_at: ::core::option::Option<::prost_types::Timestamp>,
     #[prost(message, optional, tag = "5")]
     pub ended_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Why it has failed.
+    /// Error message if the step failed.
     #[prost(string, tag = "6")]
     pub error: ::prost::alloc::string::String,
-    /// Of what is downloaded or read; 0: not known.
+    /// Bytes downloaded or read so far, or 0 if unknown.
     #[prost(uint64, tag = "7")]
     pub current_bytes: u64,
     #[prost(uint64, tag = "8")]
@@ -13319,7 +13338,7 @@ pub mod build_step {
         Unspecified = 0,
         Running = 1,
         Done = 2,
-        /// Its result was here.
+        /// The step's result was found in the cache.
         Cached = 3,
         Failed = 4,
         Canceled = 5,
@@ -13384,7 +13403,7 @@ impl ::prost::Name for BuildLog {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BuildWarning {
-    /// As BuildKit's checks are called: "SecretsUsedInArgOrEnv".
+    /// Name of the BuildKit check, such as "SecretsUsedInArgOrEnv".
     #[prost(string, tag = "1")]
     pub rule: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -13406,10 +13425,10 @@ impl ::prost::Name for BuildWarning {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BuildDone {
-    /// The image's id, digest of its configuration; empty when none was kept.
+    /// Image ID (the config digest). Empty if no image was stored.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// Digest of its manifest, or of the index when it is for several platforms.
+    /// Manifest digest, or index digest for a multi-platform image.
     #[prost(string, tag = "2")]
     pub digest: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "3")]
@@ -13429,10 +13448,10 @@ impl ::prost::Name for BuildDone {
 pub struct BuildCacheEntry {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// What made it, such as "RUN make", or what a cache mount is called.
+    /// Instruction that created the entry, such as "RUN make", or the name of the cache mount.
     #[prost(string, tag = "2")]
     pub description: ::prost::alloc::string::String,
-    /// "step", "mount", "source"
+    /// Entry type: "step", "mount" or "source".
     #[prost(string, tag = "3")]
     pub kind: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
@@ -13485,13 +13504,13 @@ impl ::prost::Name for ListBuildCacheResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PruneBuildCacheRequest {
-    /// Also what was used lately, and the folders of cache mounts.
+    /// Also remove recently used entries and cache mounts.
     #[prost(bool, tag = "1")]
     pub all: bool,
-    /// Only what was not used since.
+    /// Only remove entries last used before this time.
     #[prost(message, optional, tag = "2")]
     pub until: ::core::option::Option<::prost_types::Timestamp>,
-    /// Stop when no more than this is left.
+    /// Stop pruning once the cache is no larger than this many bytes.
     #[prost(uint64, tag = "3")]
     pub keep_bytes: u64,
 }
@@ -13613,7 +13632,7 @@ pub mod builds_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// First what to build, then those contexts that the agent is sent, one after the other.
+        /// Builds an image. The client sends the build spec, then each uploaded context in sequence.
         pub async fn build(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::BuildRequest>,
@@ -13635,7 +13654,7 @@ pub mod builds_client {
             req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Builds", "Build"));
             self.inner.streaming(req, path, codec).await
         }
-        /// What steps have made before, so that they need not run again.
+        /// Lists the build cache entries.
         pub async fn list_build_cache(
             &mut self,
             request: impl tonic::IntoRequest<super::ListBuildCacheRequest>,
@@ -13705,12 +13724,12 @@ pub mod builds_server {
             >
             + std::marker::Send
             + 'static;
-        /// First what to build, then those contexts that the agent is sent, one after the other.
+        /// Builds an image. The client sends the build spec, then each uploaded context in sequence.
         async fn build(
             &self,
             request: tonic::Request<tonic::Streaming<super::BuildRequest>>,
         ) -> std::result::Result<tonic::Response<Self::BuildStream>, tonic::Status>;
-        /// What steps have made before, so that they need not run again.
+        /// Lists the build cache entries.
         async fn list_build_cache(
             &self,
             request: tonic::Request<super::ListBuildCacheRequest>,
@@ -13982,10 +14001,10 @@ pub mod builds_server {
 pub struct Volume {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// "local"
+    /// Volume driver. Always "local".
     #[prost(string, tag = "2")]
     pub driver: ::prost::alloc::string::String,
-    /// Where its files are on the node.
+    /// Host path of the volume's data.
     #[prost(string, tag = "3")]
     pub mountpoint: ::prost::alloc::string::String,
     #[prost(btree_map = "string, string", tag = "4")]
@@ -13995,19 +14014,19 @@ pub struct Volume {
     >,
     #[prost(message, optional, tag = "5")]
     pub created_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Made for one container, without a name of its own.
+    /// Whether this is an anonymous volume created for a container.
     #[prost(bool, tag = "6")]
     pub anonymous: bool,
-    /// The containers that have it, running or not, and the tasks that are not over.
+    /// Containers (running or stopped) and non-terminal tasks that use the volume.
     #[prost(string, repeated, tag = "7")]
     pub used_by: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// "type", "device" and "o", as mount(8) has them; empty: a folder of the node's own.
+    /// Driver options "type", "device" and "o", as in mount(8). Empty for a plain local directory.
     #[prost(btree_map = "string, string", tag = "8")]
     pub options: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Bytes of its files, where they were asked for; 0 for one that lies elsewhere.
+    /// Disk usage in bytes, if requested. 0 for a volume backed by external storage.
     #[prost(uint64, tag = "9")]
     pub size: u64,
 }
@@ -14048,7 +14067,7 @@ impl ::prost::Name for CreateVolumeRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListVolumesRequest {
-    /// Also how much is in them.
+    /// Also compute each volume's disk usage.
     #[prost(bool, tag = "1")]
     pub sizes: bool,
 }
@@ -14241,7 +14260,7 @@ pub mod volumes_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Fine when it is there already with the same options; it stays what it is then.
+        /// Creates a volume. Succeeds without changes if it already exists with the same options.
         pub async fn create_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateVolumeRequest>,
@@ -14308,7 +14327,7 @@ pub mod volumes_client {
                 .insert(GrpcMethod::new("shoal.v1.Volumes", "InspectVolume"));
             self.inner.unary(req, path, codec).await
         }
-        /// Refused while something on the node uses it.
+        /// Removes a volume. Fails if it is in use on the node.
         pub async fn remove_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::VolumeRequest>,
@@ -14373,7 +14392,7 @@ pub mod volumes_server {
     /// Generated trait containing gRPC methods that should be implemented for use with VolumesServer.
     #[async_trait]
     pub trait Volumes: std::marker::Send + std::marker::Sync + 'static {
-        /// Fine when it is there already with the same options; it stays what it is then.
+        /// Creates a volume. Succeeds without changes if it already exists with the same options.
         async fn create_volume(
             &self,
             request: tonic::Request<super::CreateVolumeRequest>,
@@ -14389,7 +14408,7 @@ pub mod volumes_server {
             &self,
             request: tonic::Request<super::VolumeRequest>,
         ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
-        /// Refused while something on the node uses it.
+        /// Removes a volume. Fails if it is in use on the node.
         async fn remove_volume(
             &self,
             request: tonic::Request<super::VolumeRequest>,
@@ -14747,7 +14766,7 @@ pub mod volumes_server {
 pub struct ContainerRestartPolicy {
     #[prost(enumeration = "ContainerRestart", tag = "1")]
     pub condition: i32,
-    /// For on-failure; 0: no bound.
+    /// Maximum number of restarts for on-failure, or 0 for unlimited.
     #[prost(uint32, tag = "2")]
     pub max_retries: u32,
 }
@@ -14761,15 +14780,15 @@ impl ::prost::Name for ContainerRestartPolicy {
         "/shoal.v1.ContainerRestartPolicy".into()
     }
 }
-/// A container that people start and stop themselves: what it is, and what becomes of it.
+/// Configuration of a standalone container.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ContainerConfig {
-    /// Empty: one is made up.
+    /// Container name. Generated if empty.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub spec: ::core::option::Option<ContainerSpec>,
-    /// Remove it when it has ended.
+    /// Remove the container when it exits.
     #[prost(bool, tag = "3")]
     pub auto_remove: bool,
     #[prost(message, optional, tag = "4")]
@@ -14778,25 +14797,26 @@ pub struct ContainerConfig {
     pub ports: ::prost::alloc::vec::Vec<PortSpec>,
     #[prost(bool, tag = "6")]
     pub publish_all: bool,
-    /// With the network mode "": the networks that it is on; none: the node's own. The first
-    /// with a way out has the default route.
+    /// Networks to connect to if the network mode is "". Defaults to the node's bridge network. The
+    /// first network with external connectivity provides the default route.
     #[prost(message, repeated, tag = "7")]
     pub networks: ::prost::alloc::vec::Vec<ContainerNetwork>,
-    /// Columns and rows of the terminal at its start; 0: unknown.
+    /// Initial terminal width in columns, or 0 if unknown.
     #[prost(uint32, tag = "8")]
     pub console_columns: u32,
     #[prost(uint32, tag = "9")]
     pub console_rows: u32,
-    /// Ports that it listens on, besides those that its image names: published with publish_all.
+    /// Exposed ports in addition to those declared by the image. Published if publish_all is set.
     #[prost(message, repeated, tag = "10")]
     pub exposed: ::prost::alloc::vec::Vec<PortSpec>,
-    /// The service whose first task it is like, where it has that one's secrets and configs: what their
-    /// placeholders stand for.
+    /// Service whose secrets and configs the container uses. Their templates are expanded as for the
+    /// service's first task.
     #[prost(string, tag = "11")]
     pub service_id: ::prost::alloc::string::String,
     #[prost(string, tag = "12")]
     pub service_name: ::prost::alloc::string::String,
-    /// Who has made it did not mean to see this of its output. For those who look at it: whoever attaches gets all.
+    /// Whether the creating client chose not to attach to this stream. Informational only: attached
+    /// clients receive all output.
     #[prost(bool, tag = "13")]
     pub unattached_stdout: bool,
     #[prost(bool, tag = "14")]
@@ -14814,23 +14834,23 @@ impl ::prost::Name for ContainerConfig {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ContainerNetwork {
-    /// Name or id; "bridge" is the node's own.
+    /// Network name or ID. "bridge" is the node's default network.
     #[prost(string, tag = "1")]
     pub network: ::prost::alloc::string::String,
-    /// Empty: one that is free.
+    /// IPv4 address. Allocated automatically if empty.
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
-    /// Empty: made of the address.
+    /// MAC address. Derived from the IP address if empty.
     #[prost(string, tag = "3")]
     pub mac_address: ::prost::alloc::string::String,
-    /// Further names on that network.
+    /// Additional DNS names on this network.
     #[prost(string, repeated, tag = "4")]
     pub aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The IPv6 address that goes with the address; refused when another does. Without
-    /// an address it stands for the one that it goes with.
+    /// IPv6 address. IPv4 and IPv6 addresses are paired: this must correspond to `address`, or
+    /// determines it if `address` is empty.
     #[prost(string, tag = "5")]
     pub address6: ::prost::alloc::string::String,
-    /// What else is said of the interface; its hardware address is above.
+    /// Other interface options. The MAC address is taken from `mac_address`.
     #[prost(message, optional, tag = "6")]
     pub interface: ::core::option::Option<InterfaceSpec>,
 }
@@ -14882,13 +14902,13 @@ impl ::prost::Name for DisconnectNetworkRequest {
 pub struct CreateContainerRequest {
     #[prost(message, optional, tag = "1")]
     pub config: ::core::option::Option<ContainerConfig>,
-    /// "missing" (default), "always", "never".
+    /// Pull policy: "missing" (default), "always" or "never".
     #[prost(string, tag = "2")]
     pub pull: ::prost::alloc::string::String,
-    /// As for a pull.
+    /// Registry credentials; see PullImageRequest.
     #[prost(message, optional, tag = "3")]
     pub login: ::core::option::Option<RegistryLogin>,
-    /// What the image is to be for; unset: whatever is here, or the node's own.
+    /// Image platform. Defaults to that of the local image, if any, or else the node's platform.
     #[prost(message, optional, tag = "4")]
     pub platform: ::core::option::Option<Platform>,
 }
@@ -14923,7 +14943,7 @@ impl ::prost::Name for CreateContainerResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ContainerRequest {
-    /// Name, id, or a unique prefix of an id.
+    /// Container name, ID or unique ID prefix.
     #[prost(string, tag = "1")]
     pub container: ::prost::alloc::string::String,
 }
@@ -14939,10 +14959,10 @@ impl ::prost::Name for ContainerRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InspectContainerRequest {
-    /// As in ContainerRequest.
+    /// Container name, ID or unique ID prefix.
     #[prost(string, tag = "1")]
     pub container: ::prost::alloc::string::String,
-    /// Also how much its files take.
+    /// Also compute the container's disk usage.
     #[prost(bool, tag = "2")]
     pub sizes: bool,
 }
@@ -14977,10 +14997,10 @@ impl ::prost::Name for ContainerResponse {
 pub struct StopContainerRequest {
     #[prost(string, tag = "1")]
     pub container: ::prost::alloc::string::String,
-    /// Unset: the container's own.
+    /// Grace period before the container is killed. Defaults to the container's setting.
     #[prost(message, optional, tag = "2")]
     pub grace: ::core::option::Option<::prost_types::Duration>,
-    /// Empty: the container's own.
+    /// Stop signal. Defaults to the container's setting.
     #[prost(string, tag = "3")]
     pub signal: ::prost::alloc::string::String,
 }
@@ -14998,10 +15018,11 @@ impl ::prost::Name for StopContainerRequest {
 pub struct KillContainerRequest {
     #[prost(string, tag = "1")]
     pub container: ::prost::alloc::string::String,
-    /// Empty: SIGKILL.
+    /// Signal to send. Defaults to SIGKILL.
     #[prost(string, tag = "2")]
     pub signal: ::prost::alloc::string::String,
-    /// An exec that is attached to, as AttachResponse calls it; 0: the container's first process.
+    /// ID of the attached exec process to signal (from AttachResponse), or 0 for the container's init
+    /// process.
     #[prost(uint32, tag = "3")]
     pub exec: u32,
 }
@@ -15036,10 +15057,10 @@ impl ::prost::Name for RenameContainerRequest {
 pub struct RemoveContainerRequest {
     #[prost(string, tag = "1")]
     pub container: ::prost::alloc::string::String,
-    /// Also one that runs.
+    /// Remove the container even if it is running.
     #[prost(bool, tag = "2")]
     pub force: bool,
-    /// With its anonymous volumes.
+    /// Also remove the container's anonymous volumes.
     #[prost(bool, tag = "3")]
     pub volumes: bool,
 }
@@ -15057,7 +15078,7 @@ impl ::prost::Name for RemoveContainerRequest {
 pub struct UpdateContainerRequest {
     #[prost(string, tag = "1")]
     pub container: ::prost::alloc::string::String,
-    /// What is 0 or empty stays.
+    /// New resource limits. Zero or empty fields are left unchanged.
     #[prost(message, optional, tag = "2")]
     pub limits: ::core::option::Option<ContainerLimits>,
     #[prost(message, optional, tag = "3")]
@@ -15077,11 +15098,11 @@ impl ::prost::Name for UpdateContainerRequest {
 pub struct WaitContainerRequest {
     #[prost(string, tag = "1")]
     pub container: ::prost::alloc::string::String,
-    /// Wait for the next end also when it does not run now.
+    /// Wait for the next exit even if the container is not running.
     #[prost(bool, tag = "2")]
     pub next: bool,
-    /// The agent was stopped while the client waited: the container may have been removed
-    /// with its end since.
+    /// Whether this resumes a wait interrupted by an agent restart. The container may have exited and
+    /// been auto-removed in the meantime.
     #[prost(bool, tag = "3")]
     pub again: bool,
 }
@@ -15112,10 +15133,10 @@ impl ::prost::Name for WaitContainerResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListContainersRequest {
-    /// Also those that don't run.
+    /// Include containers that are not running.
     #[prost(bool, tag = "1")]
     pub all: bool,
-    /// Also how much their files take.
+    /// Also compute each container's disk usage.
     #[prost(bool, tag = "2")]
     pub sizes: bool,
 }
@@ -15150,7 +15171,8 @@ pub struct ContainerSummary {
     pub id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// As it was asked for; its id where that name means another one by now, or none.
+    /// Image reference as requested, or the image ID if the reference no longer resolves to that
+    /// image.
     #[prost(string, tag = "3")]
     pub image: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "4")]
@@ -15161,23 +15183,23 @@ pub struct ContainerSummary {
     pub state: ::core::option::Option<ContainerStateInfo>,
     #[prost(message, repeated, tag = "7")]
     pub ports: ::prost::alloc::vec::Vec<PortSpec>,
-    /// With those of its image.
+    /// Container labels, including those inherited from the image.
     #[prost(btree_map = "string, string", tag = "8")]
     pub labels: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// The service's task that it is of; empty for a single container.
+    /// ID of the task that owns the container. Empty for a standalone container.
     #[prost(string, tag = "9")]
     pub task_id: ::prost::alloc::string::String,
     #[prost(string, tag = "10")]
     pub image_id: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "11")]
     pub mounts: ::prost::alloc::vec::Vec<ContainerMountInfo>,
-    /// By name; "host" and "none" too.
+    /// Network names, including "host" and "none".
     #[prost(string, repeated, tag = "12")]
     pub networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Bytes of the files that it has written, and of these with its image's; where they were asked for.
+    /// Size of the writable layer in bytes, excluding the image. Sizes are only set if requested.
     #[prost(uint64, optional, tag = "13")]
     pub own_size: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "14")]
@@ -15203,7 +15225,7 @@ pub struct ContainerStateInfo {
     pub exit_code: i32,
     #[prost(bool, tag = "4")]
     pub oom_killed: bool,
-    /// Why it could not be started or has ended, in words.
+    /// Human-readable reason why the container failed to start or exited.
     #[prost(string, tag = "5")]
     pub error: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "6")]
@@ -15238,15 +15260,16 @@ pub struct ContainerMountInfo {
     pub target: ::prost::alloc::string::String,
     #[prost(bool, tag = "4")]
     pub read_only: bool,
-    /// Volume name, where it has one.
+    /// Volume name, if any.
     #[prost(string, tag = "5")]
     pub name: ::prost::alloc::string::String,
-    /// As in Mount.
+    /// Subpath within the source; see Mount.
     #[prost(string, tag = "6")]
     pub subpath: ::prost::alloc::string::String,
     #[prost(string, tag = "7")]
     pub recursive: ::prost::alloc::string::String,
-    /// volume only: it was asked for by its name, and so does not go with this container.
+    /// Whether the volume was requested by name, and is therefore not removed with the container.
+    /// Volume mounts only.
     #[prost(bool, tag = "8")]
     pub by_name: bool,
 }
@@ -15281,16 +15304,16 @@ pub struct InspectContainerResponse {
     pub mounts: ::prost::alloc::vec::Vec<ContainerMountInfo>,
     #[prost(message, repeated, tag = "9")]
     pub networks: ::prost::alloc::vec::Vec<ContainerNetworkInfo>,
-    /// Empty on a network without IPv6.
+    /// IPv6 address. Empty if the network has no IPv6.
     #[prost(string, tag = "10")]
     pub address6: ::prost::alloc::string::String,
     #[prost(string, tag = "11")]
     pub gateway6: ::prost::alloc::string::String,
-    /// The image's configuration, as JSON (OCI image-spec, config.md): what it was not asked to be, it
-    /// has from there.
+    /// Image config as JSON (OCI image-spec, config.md). It provides defaults for settings that the
+    /// container does not specify.
     #[prost(string, tag = "12")]
     pub image_config: ::prost::alloc::string::String,
-    /// The last health checks, the oldest first, and how many have failed in a row.
+    /// Most recent health check results, oldest first.
     #[prost(message, repeated, tag = "13")]
     pub health_results: ::prost::alloc::vec::Vec<HealthResult>,
     #[prost(uint32, tag = "14")]
@@ -15312,7 +15335,7 @@ pub struct HealthResult {
     pub started_at: ::core::option::Option<::prost_types::Timestamp>,
     #[prost(message, optional, tag = "2")]
     pub finished_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// -1: it had none.
+    /// Exit code of the check, or -1 if there was none.
     #[prost(int32, tag = "3")]
     pub exit_code: i32,
     #[prost(string, tag = "4")]
@@ -15334,7 +15357,7 @@ pub struct ContainerNetworkInfo {
     pub name: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub network_id: ::prost::alloc::string::String,
-    /// With the length of the network's prefix; empty while it has none.
+    /// IPv4 address in CIDR notation. Empty if no address is assigned.
     #[prost(string, tag = "3")]
     pub address: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
@@ -15343,7 +15366,7 @@ pub struct ContainerNetworkInfo {
     pub mac_address: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "6")]
     pub aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// With the length of the network's IPv6 prefix; empty on one without.
+    /// IPv6 address in CIDR notation. Empty if the network has no IPv6.
     #[prost(string, tag = "7")]
     pub address6: ::prost::alloc::string::String,
     #[prost(string, tag = "8")]
@@ -15365,7 +15388,7 @@ pub struct ContainerLogsRequest {
     pub container: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
     pub follow: bool,
-    /// -1: all.
+    /// Number of lines from the end of the log, or -1 for all.
     #[prost(int64, tag = "3")]
     pub tail: i64,
     #[prost(message, optional, tag = "4")]
@@ -15389,7 +15412,7 @@ pub struct AttachHeader {
     pub container: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
     pub stdin: bool,
-    /// Start it once attached: no output is missed.
+    /// Start the container after attaching, so that no output is missed.
     #[prost(bool, tag = "3")]
     pub start: bool,
 }
@@ -15405,7 +15428,7 @@ impl ::prost::Name for AttachHeader {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StartFailure {
-    /// As docker run has it: 125, 126, 127.
+    /// Exit code as in `docker run`: 125, 126 or 127.
     #[prost(int32, tag = "1")]
     pub exit_code: i32,
     #[prost(string, tag = "2")]
@@ -15480,13 +15503,13 @@ pub mod attach_response {
         Stdout(::prost::alloc::vec::Vec<u8>),
         #[prost(bytes, tag = "2")]
         Stderr(::prost::alloc::vec::Vec<u8>),
-        /// Exit code; nothing follows.
+        /// Exit code of the process. Ends the stream.
         #[prost(int32, tag = "3")]
         Exited(i32),
-        /// It could not be started; nothing follows.
+        /// The process failed to start. Ends the stream.
         #[prost(message, tag = "4")]
         StartFailure(super::StartFailure),
-        /// The exec has started; the number is its name for KillContainerRequest.
+        /// ID of the started exec process, for use in KillContainerRequest.
         #[prost(uint32, tag = "5")]
         Exec(u32),
     }
@@ -15501,7 +15524,7 @@ impl ::prost::Name for AttachResponse {
         "/shoal.v1.AttachResponse".into()
     }
 }
-/// What a node keeps on disk of a single container.
+/// On-disk state of a standalone container.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ContainerRecord {
     #[prost(string, tag = "1")]
@@ -15514,38 +15537,38 @@ pub struct ContainerRecord {
     pub state: ::core::option::Option<ContainerStateInfo>,
     #[prost(string, tag = "5")]
     pub image_id: ::prost::alloc::string::String,
-    /// As executed.
+    /// Entrypoint and command as executed.
     #[prost(string, repeated, tag = "6")]
     pub args: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// On the node's own network, while it runs.
+    /// Address on the node's bridge network while the container is running.
     #[prost(string, tag = "7")]
     pub address: ::prost::alloc::string::String,
-    /// As opened, while it runs.
+    /// Ports actually published while the container is running.
     #[prost(message, repeated, tag = "8")]
     pub ports: ::prost::alloc::vec::Vec<PortSpec>,
-    /// Somebody stopped it: unless-stopped does not bring it back.
+    /// Whether a user stopped the container, in which case unless-stopped does not restart it.
     #[prost(bool, tag = "9")]
     pub stopped_by_user: bool,
-    /// The image's configuration, as JSON: the image may be removed meanwhile.
+    /// Image config as JSON. Copied here because the image may be removed.
     #[prost(string, tag = "10")]
     pub image_config: ::prost::alloc::string::String,
-    /// Its places on networks of the cluster, from when it is made until it is removed.
+    /// Attachments to cluster networks, held from creation until removal.
     #[prost(message, repeated, tag = "11")]
     pub networks: ::prost::alloc::vec::Vec<NetworkAttachment>,
-    /// It has its interfaces.
+    /// Whether the container's network interfaces are set up.
     #[prost(bool, tag = "12")]
     pub attached: bool,
-    /// The state that its run has come to, from then until what the run had of the host is given back.
+    /// Final state of the last run. Set from the exit until the run's host resources are released.
     #[prost(message, optional, tag = "13")]
     pub ended: ::core::option::Option<ContainerStateInfo>,
-    /// Somebody starts it, from before that (of one that runs: from before its end) until the run is
-    /// recorded: an agent that begins meanwhile goes on with it.
+    /// Whether a start or restart is in progress. Set before the operation begins and cleared once the
+    /// new run is recorded, so that a restarted agent can finish it.
     #[prost(bool, tag = "14")]
     pub restarting: bool,
     #[prost(enumeration = "Removal", tag = "15")]
     pub removal: i32,
-    /// Somebody has asked for the end of this run, by force if need be: an agent that begins meanwhile goes on with
-    /// that. A signal alone may be outlived.
+    /// Stop in progress, which a restarted agent must finish, killing the container if necessary. Not
+    /// set for a plain signal, which the container may survive.
     #[prost(message, optional, tag = "16")]
     pub stopping: ::core::option::Option<PendingStop>,
 }
@@ -15559,7 +15582,7 @@ impl ::prost::Name for ContainerRecord {
         "/shoal.v1.ContainerRecord".into()
     }
 }
-/// What is not given is the container's own.
+/// Parameters of a stop in progress. Unset fields default to the container's settings.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PendingStop {
     #[prost(message, optional, tag = "1")]
@@ -15627,7 +15650,8 @@ pub mod exec_stream_request {
         CloseInput(bool),
         #[prost(message, tag = "4")]
         Resize(super::TerminalSize),
-        /// It runs on without its client. One whose client is gone without this hangs up.
+        /// Detach and leave the process running. If the client disconnects without detaching, the
+        /// process gets a hangup.
         #[prost(bool, tag = "5")]
         Detach(bool),
     }
@@ -15674,7 +15698,7 @@ pub struct Process {
     pub cpu_ms: u64,
     #[prost(string, tag = "7")]
     pub command: ::prost::alloc::string::String,
-    /// Hundredths of a percent of one CPU over its life.
+    /// Average CPU usage over the process's lifetime, in hundredths of a percent of one CPU.
     #[prost(uint32, tag = "8")]
     pub cpu_share: u32,
 }
@@ -15690,10 +15714,10 @@ impl ::prost::Name for Process {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ContainerStatsRequest {
-    /// Empty: all that run.
+    /// Containers to report on. Empty for all running containers.
     #[prost(string, repeated, tag = "1")]
     pub containers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Go on, once a second.
+    /// Keep sending statistics once per second.
     #[prost(bool, tag = "2")]
     pub stream: bool,
 }
@@ -15728,7 +15752,7 @@ pub struct ContainerStatsEntry {
     pub id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// Percent of one CPU.
+    /// CPU usage as a percentage of one CPU.
     #[prost(double, tag = "3")]
     pub cpu_percent: f64,
     #[prost(uint64, tag = "4")]
@@ -15758,7 +15782,7 @@ impl ::prost::Name for ContainerStatsEntry {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DiffContainerResponse {
-    /// "A /path", "C /path", "D /path".
+    /// Filesystem changes: "A /path" (added), "C /path" (changed) or "D /path" (deleted).
     #[prost(string, repeated, tag = "1")]
     pub changes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -15793,7 +15817,7 @@ pub struct CopyFromContainerRequest {
     pub container: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub path: ::prost::alloc::string::String,
-    /// Copy what a link at the end of the path points at.
+    /// Follow a symlink in the last path component.
     #[prost(bool, tag = "3")]
     pub follow_link: bool,
 }
@@ -15816,7 +15840,7 @@ pub struct CopyFromContainerResponse {
 pub mod copy_from_container_response {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Part {
-        /// What the path is, before the archive's bytes.
+        /// Metadata of the source path, sent before the archive data.
         #[prost(message, tag = "1")]
         Info(super::PathInfo),
         #[prost(bytes, tag = "2")]
@@ -15839,7 +15863,7 @@ pub struct PathInfo {
     pub name: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
     pub is_folder: bool,
-    /// Bytes of a regular file.
+    /// Size in bytes, for a regular file.
     #[prost(uint64, tag = "3")]
     pub size: u64,
 }
@@ -15857,14 +15881,14 @@ impl ::prost::Name for PathInfo {
 pub struct CopyToHeader {
     #[prost(string, tag = "1")]
     pub container: ::prost::alloc::string::String,
-    /// Where to: an existing folder gets the archive's entries inside; else the
-    /// archive's one entry gets this name.
+    /// Destination path. If it is an existing directory, the archive is extracted into it. Otherwise
+    /// the archive's top-level entry is created under this name.
     #[prost(string, tag = "2")]
     pub path: ::prost::alloc::string::String,
-    /// Keep the owners that the archive has; else root's.
+    /// Preserve the ownership recorded in the archive. Otherwise files are owned by root.
     #[prost(bool, tag = "3")]
     pub keep_owners: bool,
-    /// The path must be a folder, as it was written with a slash at its end.
+    /// Require the destination to be a directory, because it was given with a trailing slash.
     #[prost(bool, tag = "4")]
     pub must_be_folder: bool,
 }
@@ -15907,17 +15931,17 @@ impl ::prost::Name for CopyToContainerRequest {
 pub struct CommitContainerRequest {
     #[prost(string, tag = "1")]
     pub container: ::prost::alloc::string::String,
-    /// NAME\[:TAG\]; empty: the image has its id alone.
+    /// Image name as NAME\[:TAG\]. Empty for an untagged image.
     #[prost(string, tag = "2")]
     pub reference: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub author: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
     pub comment: ::prost::alloc::string::String,
-    /// Instructions of a Dockerfile that change how it is run: "ENV A=b".
+    /// Dockerfile instructions to apply to the image config, such as "ENV A=b".
     #[prost(string, repeated, tag = "5")]
     pub changes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The container's processes go on meanwhile.
+    /// Do not pause the container during the commit.
     #[prost(bool, tag = "6")]
     pub running: bool,
 }
@@ -15933,7 +15957,7 @@ impl ::prost::Name for CommitContainerRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CommitContainerResponse {
-    /// Of the image.
+    /// ID of the new image.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
 }
@@ -16152,13 +16176,13 @@ impl ContainerStatus {
         }
     }
 }
-/// Whether a container is on its way out: an agent that begins meanwhile goes on with it.
+/// Removal in progress for a container. Persisted so that a restarted agent can finish it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Removal {
     None = 0,
     WithoutVolumes = 1,
-    /// Those that are its own.
+    /// Also remove the container's anonymous volumes.
     WithVolumes = 2,
 }
 impl Removal {
@@ -16274,7 +16298,7 @@ pub mod containers_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Makes it; an image that is not on the node is pulled unless told otherwise.
+        /// Creates a container. By default, pulls the image if it is missing.
         pub async fn create_container(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateContainerRequest>,
@@ -16540,7 +16564,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "UpdateContainer"));
             self.inner.unary(req, path, codec).await
         }
-        /// Puts it on a further network, at once when it runs.
+        /// Connects a container to a network. Takes effect immediately if the container is running.
         pub async fn connect_network(
             &mut self,
             request: impl tonic::IntoRequest<super::ConnectNetworkRequest>,
@@ -16589,7 +16613,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "DisconnectNetwork"));
             self.inner.unary(req, path, codec).await
         }
-        /// Answers once it does not run, or is gone.
+        /// Waits until the container is stopped or removed.
         pub async fn wait_container(
             &mut self,
             request: impl tonic::IntoRequest<super::WaitContainerRequest>,
@@ -16686,8 +16710,8 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "ContainerLogs"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// First an AttachHeader. Answers once with an empty message, so that the
-        /// client knows that nothing will be missed from then on.
+        /// Attaches to a container's stdio. The first request must be an AttachHeader. The server sends an
+        /// empty response once attached; no output is missed after that.
         pub async fn attach_container(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::AttachRequest>,
@@ -16712,7 +16736,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "AttachContainer"));
             self.inner.streaming(req, path, codec).await
         }
-        /// First an ExecHeader.
+        /// Runs a command in a container. The first request must be an ExecHeader.
         pub async fn exec_container(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ExecStreamRequest>,
@@ -16785,7 +16809,8 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "ContainerStats"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// One of the networks that every node has itself: "bridge", "host" or "none", with who runs on it.
+        /// Returns a built-in node-local network ("bridge", "host" or "none") and the containers running
+        /// on it.
         pub async fn get_node_network(
             &mut self,
             request: impl tonic::IntoRequest<super::GetNetworkRequest>,
@@ -16810,7 +16835,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "GetNodeNetwork"));
             self.inner.unary(req, path, codec).await
         }
-        /// What becomes of the node's own containers, volumes and images.
+        /// Streams events for the node's containers, volumes and images.
         pub async fn watch_node(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchHistoryRequest>,
@@ -16884,7 +16909,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "DiffContainer"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes an image of a container, on the node that has it.
+        /// Creates an image from a container, on that container's node.
         pub async fn commit_container(
             &mut self,
             request: impl tonic::IntoRequest<super::CommitContainerRequest>,
@@ -16909,7 +16934,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "CommitContainer"));
             self.inner.unary(req, path, codec).await
         }
-        /// A tar archive of the whole file system, without its volumes.
+        /// Exports a container's filesystem as a tar archive, excluding volumes.
         pub async fn export_container(
             &mut self,
             request: impl tonic::IntoRequest<super::ContainerRequest>,
@@ -16934,7 +16959,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "ExportContainer"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// A tar archive of one path.
+        /// Streams a path in the container as a tar archive.
         pub async fn copy_from_container(
             &mut self,
             request: impl tonic::IntoRequest<super::CopyFromContainerRequest>,
@@ -16959,7 +16984,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "CopyFromContainer"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// First a CopyToHeader.
+        /// Extracts a tar archive into a container. The first request must be a CopyToHeader.
         pub async fn copy_to_container(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
@@ -17001,7 +17026,7 @@ pub mod containers_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ContainersServer.
     #[async_trait]
     pub trait Containers: std::marker::Send + std::marker::Sync + 'static {
-        /// Makes it; an image that is not on the node is pulled unless told otherwise.
+        /// Creates a container. By default, pulls the image if it is missing.
         async fn create_container(
             &self,
             request: tonic::Request<super::CreateContainerRequest>,
@@ -17080,7 +17105,7 @@ pub mod containers_server {
             tonic::Response<super::ContainerResponse>,
             tonic::Status,
         >;
-        /// Puts it on a further network, at once when it runs.
+        /// Connects a container to a network. Takes effect immediately if the container is running.
         async fn connect_network(
             &self,
             request: tonic::Request<super::ConnectNetworkRequest>,
@@ -17095,7 +17120,7 @@ pub mod containers_server {
             tonic::Response<super::ContainerResponse>,
             tonic::Status,
         >;
-        /// Answers once it does not run, or is gone.
+        /// Waits until the container is stopped or removed.
         async fn wait_container(
             &self,
             request: tonic::Request<super::WaitContainerRequest>,
@@ -17136,8 +17161,8 @@ pub mod containers_server {
             >
             + std::marker::Send
             + 'static;
-        /// First an AttachHeader. Answers once with an empty message, so that the
-        /// client knows that nothing will be missed from then on.
+        /// Attaches to a container's stdio. The first request must be an AttachHeader. The server sends an
+        /// empty response once attached; no output is missed after that.
         async fn attach_container(
             &self,
             request: tonic::Request<tonic::Streaming<super::AttachRequest>>,
@@ -17151,7 +17176,7 @@ pub mod containers_server {
             >
             + std::marker::Send
             + 'static;
-        /// First an ExecHeader.
+        /// Runs a command in a container. The first request must be an ExecHeader.
         async fn exec_container(
             &self,
             request: tonic::Request<tonic::Streaming<super::ExecStreamRequest>>,
@@ -17179,7 +17204,8 @@ pub mod containers_server {
             tonic::Response<Self::ContainerStatsStream>,
             tonic::Status,
         >;
-        /// One of the networks that every node has itself: "bridge", "host" or "none", with who runs on it.
+        /// Returns a built-in node-local network ("bridge", "host" or "none") and the containers running
+        /// on it.
         async fn get_node_network(
             &self,
             request: tonic::Request<super::GetNetworkRequest>,
@@ -17193,7 +17219,7 @@ pub mod containers_server {
             >
             + std::marker::Send
             + 'static;
-        /// What becomes of the node's own containers, volumes and images.
+        /// Streams events for the node's containers, volumes and images.
         async fn watch_node(
             &self,
             request: tonic::Request<super::WatchHistoryRequest>,
@@ -17213,7 +17239,7 @@ pub mod containers_server {
             tonic::Response<super::DiffContainerResponse>,
             tonic::Status,
         >;
-        /// Makes an image of a container, on the node that has it.
+        /// Creates an image from a container, on that container's node.
         async fn commit_container(
             &self,
             request: tonic::Request<super::CommitContainerRequest>,
@@ -17227,7 +17253,7 @@ pub mod containers_server {
             >
             + std::marker::Send
             + 'static;
-        /// A tar archive of the whole file system, without its volumes.
+        /// Exports a container's filesystem as a tar archive, excluding volumes.
         async fn export_container(
             &self,
             request: tonic::Request<super::ContainerRequest>,
@@ -17244,7 +17270,7 @@ pub mod containers_server {
             >
             + std::marker::Send
             + 'static;
-        /// A tar archive of one path.
+        /// Streams a path in the container as a tar archive.
         async fn copy_from_container(
             &self,
             request: tonic::Request<super::CopyFromContainerRequest>,
@@ -17252,7 +17278,7 @@ pub mod containers_server {
             tonic::Response<Self::CopyFromContainerStream>,
             tonic::Status,
         >;
-        /// First a CopyToHeader.
+        /// Extracts a tar archive into a container. The first request must be a CopyToHeader.
         async fn copy_to_container(
             &self,
             request: tonic::Request<tonic::Streaming<super::CopyToContainerRequest>>,

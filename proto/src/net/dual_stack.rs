@@ -1,6 +1,5 @@
-//! Networks that have IPv6 beside IPv4: nothing more is given out. Each address has a second one that
-//! is as far from the start of the IPv6 range as it is from the start of the IPv4 range, so that both
-//! belong to one holder.
+//! Address mapping for dual-stack networks. IPv6 addresses are not allocated separately: the owner
+//! of an IPv4 address also owns the IPv6 address at the same offset in the IPv6 subnet.
 
 mod address_pairs;
 
@@ -13,10 +12,11 @@ pub use address_pairs::{Pairs, pair};
 use crate::net::ip_range;
 use crate::v1::{AddressPair, NetworkSpec};
 
-/// The longest prefix of an IPv6 range beside an IPv4 range that the cluster chooses: that has far fewer addresses.
+/// Maximum IPv6 prefix length when the cluster allocates the IPv4 subnet, which is always much
+/// smaller.
 const LONGEST_PREFIX: u8 = 112;
-/// Ranges whose addresses are not for interfaces, or mean something on one link or host alone
-/// (RFC 4291, section 2.4).
+/// Ranges that cannot be assigned to interfaces or that have link or host scope (RFC 4291, section
+/// 2.4).
 const SPECIAL: [(Ipv6Net, &str); 4] = [
     (Ipv6Net::new_assert(Ipv6Addr::LOCALHOST, 128), "the loopback address"),
     (Ipv6Net::new_assert(Ipv6Addr::new(0, 0, 0, 0, 0, 0xffff, 0, 0), 96), "IPv4-mapped addresses"),
@@ -24,84 +24,86 @@ const SPECIAL: [(Ipv6Net, &str); 4] = [
     (Ipv6Net::new_assert(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0), 8), "multicast addresses"),
 ];
 
-/// What an IPv6 range or address that is asked for breaks.
+/// An invalid IPv6 subnet, gateway or address pair.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DualStackError {
-    /// The network is to have none.
+    /// An IPv6 subnet was specified but IPv6 is disabled.
     #[error("{text} has no effect without enable_ipv6")]
     Disabled {
-        /// The range as given.
+        /// The requested subnet.
         text: String,
     },
-    /// No range.
+    /// The string is not an IPv6 CIDR.
     #[error("{text:?} is not an IPv6 subnet such as fd00:1::/64")]
     Subnet {
-        /// As given.
+        /// The invalid input.
         text: String,
     },
-    /// Too few addresses for anybody.
-    #[error("{subnet} is too narrow: want /112 or wider")]
+    /// The IPv6 subnet is smaller than /112.
+    #[error("subnet {subnet} is too small: expected /112 or larger")]
     Narrow {
-        /// The range.
+        /// The IPv6 subnet.
         subnet: Ipv6Net,
     },
-    /// Some addresses of the IPv4 range would have no second one.
-    #[error("{subnet} has fewer addresses than {first}: want /{longest} or wider")]
+    /// The IPv6 subnet is smaller than the IPv4 subnet.
+    #[error("subnet {subnet} has fewer addresses than {first}: expected /{longest} or larger")]
     Few {
-        /// The range.
+        /// The IPv6 subnet.
         subnet: Ipv6Net,
-        /// The IPv4 range.
+        /// The IPv4 subnet.
         first: Ipv4Net,
-        /// Prefix length that just does.
+        /// The longest prefix length that would be sufficient.
         longest: u8,
     },
-    /// Addresses that containers can't have.
-    #[error("{subnet} has {what} in it ({range}), which containers can't have")]
+    /// The subnet overlaps a special-purpose range.
+    #[error("subnet {subnet} includes {what} ({range}), which cannot be assigned to containers")]
     Special {
-        /// The range.
+        /// The IPv6 subnet.
         subnet: Ipv6Net,
-        /// What those addresses are.
+        /// Description of the special-purpose range.
         what: &'static str,
-        /// Their range.
+        /// The special-purpose range.
         range: Ipv6Net,
     },
-    /// A gateway without the range that it is in.
-    #[error("{gateway} has no subnet; give the IPv6 subnet that it is in")]
+    /// An IPv6 gateway was specified without an IPv6 subnet.
+    #[error("gateway {gateway} has no subnet; specify the IPv6 subnet that contains it")]
     NoSubnet {
-        /// As given.
+        /// The requested gateway.
         gateway: String,
     },
-    /// The IPv4 gateway's place in its range is not known.
+    /// The IPv6 gateway cannot be paired because the IPv4 gateway's offset is unknown.
     #[error(
-        "{gateway} goes with the IPv4 gateway by its place in the IPv4 subnet: give that subnet too, or \
-         leave the IPv6 gateway out"
+        "cannot pair gateway {gateway} with the IPv4 gateway without an IPv4 subnet; specify the \
+         IPv4 subnet or omit the IPv6 gateway"
     )]
     NoFirst {
-        /// As given.
+        /// The requested gateway.
         gateway: String,
     },
-    /// Another gateway than the first address, of a range that the cluster chooses.
-    #[error("{gateway} does not go with the IPv4 gateway; {expected} does; leave it out")]
+    /// The IPv6 gateway is not the first host address, as is required when the cluster allocates
+    /// the IPv4 subnet.
+    #[error("gateway {gateway} does not correspond to the IPv4 gateway; use {expected} or omit the \
+         IPv6 gateway")]
     Gateway {
-        /// As given.
+        /// The requested gateway.
         gateway: String,
-        /// The one that follows.
+        /// The IPv6 address that corresponds to the IPv4 gateway.
         expected: Ipv6Addr,
     },
-    /// Two addresses that can't go together.
-    #[error("{address} and {address6} can't go together: {rule}")]
+    /// An IPv4 and an IPv6 address cannot be paired.
+    #[error("cannot pair {address} with {address6}: {rule}")]
     Pair {
         /// The IPv4 address as given.
         address: String,
         /// The IPv6 address as given.
         address6: String,
-        /// Why not.
+        /// The reason why the pair is invalid.
         rule: String,
     },
 }
 
-/// The IPv6 address at the same place as one of the network's IPv4 addresses; [`Pairs`] may have another. None for one that is not in
-/// the subnet, or that the IPv6 range is too narrow for.
+/// Maps an IPv4 address to the IPv6 address at the same offset, ignoring any [`Pairs`]. Returns
+/// `None` if `address` is outside `subnet` or `subnet6` is too small.
 #[must_use]
 pub fn second(subnet: Ipv4Net, subnet6: Ipv6Net, address: Ipv4Addr) -> Option<Ipv6Addr> {
     if !subnet.contains(&address) {
@@ -112,7 +114,7 @@ pub fn second(subnet: Ipv4Net, subnet6: Ipv6Net, address: Ipv4Addr) -> Option<Ip
     Some(Ipv6Addr::from(second)).filter(|second| subnet6.contains(second))
 }
 
-/// The IPv4 address at the same place as an IPv6 one: the inverse of [`second`].
+/// Maps an IPv6 address to the IPv4 address at the same offset. This is the inverse of [`second`].
 #[must_use]
 pub fn first(subnet: Ipv4Net, subnet6: Ipv6Net, address: Ipv6Addr) -> Option<Ipv4Addr> {
     if !subnet6.contains(&address) {
@@ -123,11 +125,13 @@ pub fn first(subnet: Ipv4Net, subnet6: Ipv6Net, address: Ipv6Addr) -> Option<Ipv
     Some(Ipv4Addr::from(first)).filter(|first| subnet.contains(first))
 }
 
-/// The IPv6 range that a network asks for, without host bits; none when it has none, or leaves it to
-/// the cluster.
+/// Returns the IPv6 subnet requested by `spec` with host bits cleared, or `None` if it specifies
+/// none.
 ///
 /// # Errors
-/// It is no range that a network can have, whatever the others have.
+///
+/// Returns an error if IPv6 is disabled or the subnet is malformed, too small or special-purpose.
+/// Overlap with other networks is not checked.
 pub fn asked(spec: &NetworkSpec) -> Result<Option<Ipv6Net>, DualStackError> {
     let text = spec.subnet6.clone();
     if text.is_empty() {
@@ -153,11 +157,12 @@ pub fn asked(spec: &NetworkSpec) -> Result<Option<Ipv6Net>, DualStackError> {
     }
 }
 
-/// What a network has to know to have an IPv6 gateway, for which its spec has no place: the address that goes
-/// with the IPv4 gateway is it.
+/// Returns the address pair needed to make `gateway` the IPv6 gateway, or `None` if it already is.
+/// The spec has no IPv6 gateway field: the gateway is the address paired with the IPv4 gateway.
 ///
 /// # Errors
-/// It is no address that the network can have, or the IPv4 gateway is not known.
+///
+/// Returns an error if `gateway` is invalid for the network or the IPv4 gateway is unknown.
 pub fn gateway_pair(
     spec: &NetworkSpec,
     gateway: &str,
@@ -180,7 +185,7 @@ pub fn gateway_pair(
             let alone = NetworkSpec { pairs: vec![pair.clone()], ..spec.clone() };
             Pairs::of(&alone).map(|_| Some(pair))
         }
-        // Of a range that the cluster chooses it is the first.
+        // In a cluster-allocated subnet, the gateway is the first host address.
         Err(_) if spec.gateway.is_empty() => match first_host(subnet6) {
             expected if gateway.parse() == Ok(expected) => Ok(None),
             expected => Err(DualStackError::Gateway { gateway: text(), expected }),
@@ -189,7 +194,7 @@ pub fn gateway_pair(
     }
 }
 
-/// The gateway's IPv6 address, as far as the spec tells it.
+/// Returns the IPv6 gateway, if the spec determines it.
 pub(crate) fn gateway(spec: &NetworkSpec) -> Option<Ipv6Addr> {
     let subnet6 = asked(spec).ok()??;
     match spec.subnet.parse::<Ipv4Net>() {
@@ -219,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn each_address_has_one_second_address_and_leads_back_from_it() {
+    fn address_mapping_round_trips() {
         for (subnet, subnet6) in [
             ("10.1.0.0/24", "fd00:1::/64"),
             ("10.1.0.128/25", "fd00:1::/112"),
@@ -239,17 +244,17 @@ mod tests {
             ("10.1.0.0/24".parse().unwrap(), "fd00:1::/64".parse::<Ipv6Net>().unwrap());
         let at = |text: &str| second(subnet, subnet6, text.parse().unwrap());
         assert_eq!(at("10.1.0.9"), "fd00:1::9".parse().ok());
-        assert_eq!(at("10.1.0.16"), "fd00:1::10".parse().ok(), "by its number, not its digits");
+        assert_eq!(at("10.1.0.16"), "fd00:1::10".parse().ok(), "mapping uses the numeric offset, not the digits");
         assert_eq!(at("10.1.1.0"), None);
         let back = |text: &str| first(subnet, subnet6, text.parse().unwrap());
         assert_eq!(back("fd00:1::ff"), "10.1.0.255".parse().ok());
-        assert_eq!(back("fd00:1::100"), None, "the IPv4 range is over");
+        assert_eq!(back("fd00:1::100"), None, "offset is beyond the IPv4 subnet");
         assert_eq!(back("fd00:1::1:0:0"), None);
         assert_eq!(back("fd00:2::1"), None);
     }
 
     #[test]
-    fn a_range_that_containers_can_not_have_is_refused_with_the_rule() {
+    fn rejects_invalid_ipv6_subnets() {
         for (subnet, subnet6, words) in [
             ("", "fd00:1::/64", ""),
             ("", "2001:db8:1::/112", ""),
@@ -257,8 +262,8 @@ mod tests {
             ("10.42.42.0/24", "fd00:42::/120", ""),
             ("", "10.1.0.0/24", "\"10.1.0.0/24\" is not an IPv6 subnet"),
             ("", "fd00:1::", "is not an IPv6 subnet"),
-            ("", "fd00:1::/113", "fd00:1::/113 is too narrow: want /112 or wider"),
-            ("10.0.0.0/8", "fd00:1::/105", "fewer addresses than 10.0.0.0/8: want /104 or wider"),
+            ("", "fd00:1::/113", "fd00:1::/113 is too small: expected /112 or larger"),
+            ("10.0.0.0/8", "fd00:1::/105", "fewer addresses than 10.0.0.0/8: expected /104 or larger"),
             ("", "ff05::/64", "multicast addresses"),
             ("", "fe80::/64", "link-local addresses"),
             ("", "::1/128", "the loopback address"),
@@ -278,20 +283,20 @@ mod tests {
         assert_eq!(said, "fd00:1::/64 has no effect without enable_ipv6");
         let host_bits = asked(&spec("", "", "fd00:1::7/64")).unwrap();
         assert_eq!(host_bits, "fd00:1::/64".parse().ok());
-        assert_eq!(asked(&spec("", "", "")), Ok(None), "it is left to the cluster");
+        assert_eq!(asked(&spec("", "", "")), Ok(None), "the cluster allocates the subnet");
     }
 
     #[test]
-    fn a_gateway_goes_with_the_ipv4_one() {
+    fn ipv6_gateway_pairs_with_ipv4_gateway() {
         for (subnet, first, subnet6, gateway, words) in [
             ("10.1.0.0/24", "", "fd00:1::/64", "fd00:1::1", ""),
             ("10.1.0.0/24", "10.1.0.254", "fd00:1::/64", "fd00:1:0::fe", ""),
             ("", "", "fd00:1::/64", "fd00:1::1", ""),
-            ("10.1.0.0/24", "", "fd00:1::/64", "fd00:2::1", "fd00:2::1 is no host's"),
-            ("10.1.0.0/24", "", "fd00:1::/64", "gate", "gate is no host's"),
-            ("", "", "fd00:1::/64", "fd00:1::2", "fd00:1::1 does"),
-            ("", "10.1.0.1", "fd00:1::/64", "fd00:1::1", "give that subnet too"),
-            ("10.1.0.0/24", "", "", "fd00:1::1", "give the IPv6 subnet"),
+            ("10.1.0.0/24", "", "fd00:1::/64", "fd00:2::1", "fd00:2::1 is not a host address"),
+            ("10.1.0.0/24", "", "fd00:1::/64", "gate", "gate is not a host address"),
+            ("", "", "fd00:1::/64", "fd00:1::2", "use fd00:1::1 or omit"),
+            ("", "10.1.0.1", "fd00:1::/64", "fd00:1::1", "specify the IPv4 subnet"),
+            ("10.1.0.0/24", "", "", "fd00:1::1", "specify the IPv6 subnet"),
         ] {
             let checked = gateway_pair(&spec(subnet, first, subnet6), gateway);
             assert_ne!(checked.as_ref().ok().map(Option::is_some), Some(true), "{gateway}");

@@ -1,5 +1,5 @@
-//! Which addresses of a network a container may ask for, as far as the network's spec tells. The managers know who
-//! else has them.
+//! Validates a container's static IP address against the network spec. The managers separately
+//! check whether the address is in use.
 
 use std::net::IpAddr;
 
@@ -8,67 +8,69 @@ use ipnet::{IpNet, Ipv4Net};
 use crate::net::{dual_stack, ip_range};
 use crate::v1::NetworkSpec;
 
-/// Why no container can have an address.
+/// The reason why an address cannot be assigned to a container.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HostAddressError {
-    /// Elsewhere.
+    /// The address is outside the subnet.
     #[error("{address} is not in {subnet}")]
     Outside {
-        /// As asked for.
+        /// The requested address.
         address: IpAddr,
-        /// The network's.
+        /// The network's subnet.
         subnet: IpNet,
     },
-    /// One that means several hosts.
-    #[error("{address} is no host's: it means {what}")]
+    /// The address is a network, broadcast or anycast address.
+    #[error("{address} is not a host address: it is {what}")]
     NoHost {
-        /// As asked for.
+        /// The requested address.
         address: IpAddr,
-        /// What it means.
+        /// Description of the address's special purpose.
         what: &'static str,
     },
-    /// The nodes have it.
-    #[error("{address} is the gateway's; take another, or give the network another gateway")]
+    /// The address is the network's gateway.
+    #[error("{address} is the gateway address; choose another address or change the network's gateway")]
     Gateway {
-        /// As asked for.
+        /// The requested address.
         address: IpAddr,
     },
-    /// It is kept free.
-    #[error("{address} is kept free for {name} (aux_addresses)")]
+    /// The address is reserved in `aux_addresses`.
+    #[error("{address} is reserved for {name} (aux_addresses)")]
     Reserved {
-        /// As asked for.
+        /// The requested address.
         address: IpAddr,
-        /// What it is kept for.
+        /// Name of the reservation.
         name: String,
     },
-    /// An IPv6 address of a network without.
-    #[error("{address} needs enable_ipv6: true at the network")]
+    /// An IPv6 address was requested on a network without IPv6.
+    #[error("{address} needs enable_ipv6: true on the network")]
     Disabled {
-        /// As asked for.
+        /// The requested address.
         address: IpAddr,
     },
 }
 
-/// Looks whether a container of the network can have the address.
+/// Checks that `address` can be assigned to a container on the network.
 ///
 /// # Errors
-/// Whoever has it, it can't.
+///
+/// Returns an error if the address is outside the network's subnets, is not a host address, or is
+/// the gateway or a reserved address.
 pub fn check(spec: &NetworkSpec, address: IpAddr) -> Result<(), HostAddressError> {
     let (subnet, meanings, gateway) = match address {
         IpAddr::V4(_) => {
             let Ok(subnet) = spec.subnet.parse::<Ipv4Net>() else { return Ok(()) };
             let meanings = vec![
-                (IpAddr::V4(subnet.network()), "the network"),
-                (IpAddr::V4(subnet.broadcast()), "all hosts"),
+                (IpAddr::V4(subnet.network()), "the network address"),
+                (IpAddr::V4(subnet.broadcast()), "the broadcast address"),
             ];
             (IpNet::V4(subnet), meanings, ip_range::gateway(spec, subnet).map(IpAddr::V4))
         }
         IpAddr::V6(_) if !spec.enable_ipv6 => return Err(HostAddressError::Disabled { address }),
         IpAddr::V6(_) => {
-            // What is wrong with the range itself is for others to say.
+            // An invalid subnet is reported by network validation.
             let Ok(Some(subnet)) = dual_stack::asked(spec) else { return Ok(()) };
             // RFC 4291, section 2.6.1.
-            let meanings = vec![(IpAddr::V6(subnet.network()), "any router")];
+            let meanings = vec![(IpAddr::V6(subnet.network()), "the subnet-router anycast address")];
             (IpNet::V6(subnet), meanings, dual_stack::gateway(spec).map(IpAddr::V6))
         }
     };
@@ -94,7 +96,7 @@ mod tests {
     use crate::v1::AddressPair;
 
     #[test]
-    fn an_address_that_no_container_can_have_is_refused_with_the_reason() {
+    fn rejects_unassignable_addresses() {
         let aux_addresses = [("router".to_owned(), "10.5.0.9".to_owned())].into();
         let spec = NetworkSpec {
             subnet: "10.5.0.0/24".to_owned(),
@@ -111,22 +113,22 @@ mod tests {
         let only4 = NetworkSpec { enable_ipv6: false, subnet6: String::new(), ..spec.clone() };
         for (spec, address, words) in [
             (&spec, "10.5.0.2", ""),
-            (&spec, "10.5.0.1", "10.5.0.1 is the gateway's"),
+            (&spec, "10.5.0.1", "10.5.0.1 is the gateway address"),
             (&other, "10.5.0.1", ""),
-            (&other, "10.5.0.254", "is the gateway's"),
-            (&spec, "10.5.0.0", "is no host's: it means the network"),
-            (&spec, "10.5.0.255", "is no host's"),
+            (&other, "10.5.0.254", "is the gateway address"),
+            (&spec, "10.5.0.0", "is not a host address: it is the network address"),
+            (&spec, "10.5.0.255", "is not a host address"),
             (&spec, "10.5.1.2", "10.5.1.2 is not in 10.5.0.0/24"),
-            (&spec, "10.5.0.9", "is kept free for router"),
+            (&spec, "10.5.0.9", "is reserved for router"),
             (&spec, "fd00:5::2", ""),
-            (&spec, "fd00:5::1", "fd00:5::1 is the gateway's"),
+            (&spec, "fd00:5::1", "fd00:5::1 is the gateway address"),
             (&other, "fd00:5::1", ""),
-            (&other, "fd00:5::fe", "is the gateway's"),
+            (&other, "fd00:5::fe", "is the gateway address"),
             (&moved, "fd00:5::1", ""),
-            (&moved, "fd00:5::99", "is the gateway's"),
-            (&only6, "fd00:5::1", "is the gateway's"),
+            (&moved, "fd00:5::99", "is the gateway address"),
+            (&only6, "fd00:5::1", "is the gateway address"),
             (&only6, "10.5.0.1", ""),
-            (&spec, "fd00:5::", "is no host's: it means any router"),
+            (&spec, "fd00:5::", "is not a host address: it is the subnet-router anycast address"),
             (&spec, "fd00:6::2", "fd00:6::2 is not in fd00:5::/64"),
             (&only4, "fd00:5::2", "needs enable_ipv6"),
         ] {

@@ -1,5 +1,5 @@
-//! The part of a network's subnet that addresses are given from, and addresses of the subnet that
-//! nobody is given (compose specification, "ipam": `ip_range` and `aux_addresses`).
+//! Validates a network's allocation range and reserved addresses (compose specification, "ipam":
+//! `ip_range` and `aux_addresses`).
 
 use std::net::Ipv4Addr;
 
@@ -7,53 +7,55 @@ use ipnet::{Ipv4Net, Ipv6Net};
 
 use crate::v1::NetworkSpec;
 
-/// What a network can't have of it.
+/// An invalid allocation range or reserved address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IpRangeError {
-    /// Not a range.
+    /// The string is not an IPv4 CIDR.
     #[error("{text:?} is not an IPv4 range such as 10.1.0.128/25")]
     Range {
-        /// As given.
+        /// The invalid input.
         text: String,
     },
-    /// A range of IPv6.
-    #[error("{text}: IPv6 addresses follow from the IPv4 ones; give the range of those")]
+    /// The range is IPv6, which is not supported.
+    #[error("invalid range {text}: IPv6 addresses are derived from IPv4 addresses; specify an IPv4 \
+         range")]
     Ipv6 {
-        /// As given.
+        /// The invalid input.
         text: String,
     },
-    /// Not an address.
+    /// The string is not an IPv4 address.
     #[error("{text:?} is not an IPv4 address")]
     Address {
-        /// As given.
+        /// The invalid input.
         text: String,
     },
-    /// A part of nothing.
-    #[error("{text} needs an IPv4 subnet that it is in")]
+    /// The network does not specify an IPv4 subnet.
+    #[error("{text} needs an IPv4 subnet that contains it")]
     NoSubnet {
-        /// As given.
+        /// The range or address.
         text: String,
     },
-    /// Elsewhere.
+    /// The range or address is outside the subnet.
     #[error("{text} is not in the subnet {subnet}")]
     Outside {
         /// The range or address.
         text: String,
-        /// The network's.
+        /// The network's subnet.
         subnet: Ipv4Net,
     },
-    /// The nodes have it.
-    #[error("{address} is the gateway's; reserve another, or give another gateway")]
+    /// The reserved address is the network's gateway.
+    #[error("{address} is the gateway address; reserve another address or change the gateway")]
     Gateway {
         /// The address.
         address: Ipv4Addr,
     },
 }
 
-/// The range that a network gives addresses from; none: all of its subnet.
+/// Returns the range that addresses are allocated from, or `None` for the whole subnet.
 ///
 /// # Errors
-/// It is no range of the subnet.
+///
+/// Returns an error if the range is not an IPv4 CIDR within the subnet.
 pub fn range(spec: &NetworkSpec) -> Result<Option<Ipv4Net>, IpRangeError> {
     let text = &spec.ip_range;
     if text.is_empty() {
@@ -73,10 +75,11 @@ pub fn range(spec: &NetworkSpec) -> Result<Option<Ipv4Net>, IpRangeError> {
     }
 }
 
-/// An address that the network is never to give.
+/// Parses an address to exclude from allocation.
 ///
 /// # Errors
-/// It is none of the subnet, or the gateway's.
+///
+/// Returns an error if the address is malformed, outside the subnet or the gateway.
 pub fn reserved(spec: &NetworkSpec, text: &str) -> Result<Ipv4Addr, IpRangeError> {
     let Ok(address) = text.parse::<Ipv4Addr>() else {
         return Err(IpRangeError::Address { text: text.to_owned() });
@@ -91,7 +94,7 @@ pub fn reserved(spec: &NetworkSpec, text: &str) -> Result<Ipv4Addr, IpRangeError
     }
 }
 
-/// The nodes' address on a network whose subnet is known.
+/// Returns the network's gateway, which defaults to the first host address in `subnet`.
 pub(crate) fn gateway(spec: &NetworkSpec, subnet: Ipv4Net) -> Option<Ipv4Addr> {
     spec.gateway.parse().ok().or_else(|| subnet.hosts().next())
 }
@@ -111,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_a_part_of_the_subnet() {
+    fn range_must_be_within_subnet() {
         for (subnet, asked, found) in [
             ("10.1.0.0/24", "", Ok(None)),
             ("", "", Ok(None)),
@@ -124,9 +127,10 @@ mod tests {
             (
                 "10.1.0.0/24",
                 "fd00::/80",
-                Err("fd00::/80: IPv6 addresses follow from the IPv4 ones; give the range of those"),
+                Err("invalid range fd00::/80: IPv6 addresses are derived from IPv4 addresses; \
+                     specify an IPv4 range"),
             ),
-            ("", "10.1.0.0/28", Err("10.1.0.0/28 needs an IPv4 subnet that it is in")),
+            ("", "10.1.0.0/28", Err("10.1.0.0/28 needs an IPv4 subnet that contains it")),
         ] {
             let range = range(&spec(subnet, asked)).map_err(|error| error.to_string());
             let range = range.map(|range| range.map(|range| range.to_string()));
@@ -136,12 +140,12 @@ mod tests {
     }
 
     #[test]
-    fn an_address_can_be_reserved_that_is_not_the_gateways() {
+    fn validates_reserved_addresses() {
         for (gateway, text, words) in [
             ("", "10.1.0.5", ""),
             ("10.1.0.254", "10.1.0.1", ""),
-            ("", "10.1.0.1", "10.1.0.1 is the gateway's; reserve another, or give another gateway"),
-            ("10.1.0.254", "10.1.0.254", "10.1.0.254 is the gateway's"),
+            ("", "10.1.0.1", "10.1.0.1 is the gateway address; reserve another address or change the gateway"),
+            ("10.1.0.254", "10.1.0.254", "10.1.0.254 is the gateway address"),
             ("", "10.1.1.5", "10.1.1.5 is not in the subnet 10.1.0.0/24"),
             ("", "", "\"\" is not an IPv4 address"),
         ] {

@@ -1,54 +1,56 @@
-//! The MTU of a network, as people ask for it: among the options of Docker's drivers.
+//! Parses and validates the MTU in Docker's network driver options.
 
 use crate::v1::NetworkSpec;
 
-/// What every host takes (RFC 791, section 3.1).
+/// Minimum MTU, which every IPv4 host must accept (RFC 791, section 3.1).
 const LEAST: u32 = 576;
-/// What IPv6 needs (RFC 8200, section 5).
+/// Minimum MTU for IPv6 (RFC 8200, section 5).
 const LEAST_IPV6: u32 = 1280;
-/// What the length field of a packet can say (RFC 791, section 3.1).
+/// Maximum value of the IPv4 total length field (RFC 791, section 3.1).
 const MOST: u32 = 65_535;
-/// The options that say it.
+/// Driver options that set the MTU.
 const OPTIONS: [&str; 2] = ["com.docker.network.driver.mtu", "mtu"];
 
-/// An MTU that no network can have, or another option.
+/// An invalid MTU or an unsupported network driver option.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MtuError {
-    /// Another option.
-    #[error("the option {name:?} is unknown; there are {}", OPTIONS.join(" and "))]
+    /// The driver option is unknown.
+    #[error("the option {name:?} is unknown; valid options: {}", OPTIONS.join(" and "))]
     Unknown {
-        /// Its name.
+        /// The option name.
         name: String,
     },
-    /// Docker's option for packets between hosts.
+    /// Docker's `encrypted` overlay option is not supported.
     #[error(
-        "traffic between nodes can't be encrypted yet; leave it out, and join the nodes by a VPN such as WireGuard"
+        "traffic between nodes cannot be encrypted yet; remove the option and connect the nodes \
+         through a VPN such as WireGuard"
     )]
     Encrypted,
-    /// No number.
+    /// The MTU is not a number.
     #[error("{text:?} is not a number of bytes")]
     Number {
-        /// As given.
+        /// The invalid input.
         text: String,
     },
-    /// Too small or too large.
-    #[error("{mtu} is not from {least} to {most}", least = LEAST, most = MOST)]
+    /// The MTU is out of range.
+    #[error("{mtu} must be between {least} and {most}", least = LEAST, most = MOST)]
     Bounds {
-        /// As given.
+        /// The requested MTU.
         mtu: u32,
     },
-    /// Too small for IPv6.
+    /// The MTU is too small for IPv6.
     #[error("{mtu} is too small for IPv6, which needs {least}", least = LEAST_IPV6)]
     Ipv6 {
-        /// As given.
+        /// The requested MTU.
         mtu: u32,
     },
 }
 
-/// The MTU that an option of a network's driver asks for.
+/// Parses the MTU from a network driver option.
 ///
 /// # Errors
-/// Another option, or no MTU that a network can have.
+///
+/// Returns an error if `name` is not an MTU option or `value` is not a valid MTU.
 pub fn of_option(name: &str, value: &str, has_ipv6: bool) -> Result<u32, MtuError> {
     if name == "encrypted" {
         return Err(MtuError::Encrypted);
@@ -60,10 +62,11 @@ pub fn of_option(name: &str, value: &str, has_ipv6: bool) -> Result<u32, MtuErro
     within(mtu, has_ipv6)
 }
 
-/// Checks what a network asks for; 0 asks for nothing.
+/// Validates the MTU in a network spec. 0 selects the default.
 ///
 /// # Errors
-/// It can't have that.
+///
+/// Returns an error if the MTU is out of range or too small for IPv6.
 pub fn check(spec: &NetworkSpec) -> Result<(), MtuError> {
     match spec.mtu {
         0 => Ok(()),
@@ -84,26 +87,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_option_is_an_mtu_that_a_network_can_have_or_refused_with_the_rule() {
+    fn validates_mtu_option() {
         let said = |name, value| of_option(name, value, false).map_err(|error| error.to_string());
         assert_eq!(said("com.docker.network.driver.mtu", "1400"), Ok(1400));
         for (value, mtu) in [("576", 576), ("65535", 65_535)] {
             assert_eq!(said("mtu", value), Ok(mtu));
         }
         for (name, value, words) in [
-            ("mtu", "575", "575 is not from 576 to 65535"),
-            ("mtu", "0", "0 is not from 576 to 65535"),
-            ("mtu", "65536", "65536 is not from 576 to 65535"),
+            ("mtu", "575", "575 must be between 576 and 65535"),
+            ("mtu", "0", "0 must be between 576 and 65535"),
+            ("mtu", "65536", "65536 must be between 576 and 65535"),
             ("mtu", "1.5k", "\"1.5k\" is not a number of bytes"),
             (
                 "vxlanid",
                 "",
-                "the option \"vxlanid\" is unknown; there are com.docker.network.driver.mtu and mtu",
+                "the option \"vxlanid\" is unknown; valid options: com.docker.network.driver.mtu \
+                 and mtu",
             ),
             (
                 "encrypted",
                 "true",
-                "traffic between nodes can't be encrypted yet; leave it out, and join the nodes by a VPN such as WireGuard",
+                "traffic between nodes cannot be encrypted yet; remove the option and connect \
+                 the nodes through a VPN such as WireGuard",
             ),
         ] {
             assert_eq!(said(name, value), Err(words.to_owned()));
@@ -111,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn ipv6_needs_more() {
+    fn ipv6_requires_larger_mtu() {
         let asked = |mtu, enable_ipv6| {
             let spec = NetworkSpec { mtu, enable_ipv6, ..NetworkSpec::default() };
             check(&spec).map_err(|error| error.to_string())

@@ -1,14 +1,14 @@
-//! What published ports mean for those who open them, and for those who look whether they are free.
+//! Range expansion and conflict detection for published ports.
 
 use std::ops::RangeInclusive;
 
 use crate::v1::{PortSpec, PublishMode, TaskStatus};
 
-/// Where the managers find a number for a port that is published without one.
+/// Default range from which the managers allocate published ports.
 const GIVEN: RangeInclusive<u32> = 30_000..=32_767;
 
 impl PortSpec {
-    /// The numbers that the managers may publish it on.
+    /// Returns the port numbers that the managers may allocate for this spec.
     #[must_use]
     pub fn candidates(&self) -> RangeInclusive<u32> {
         match (self.published_port, self.published_from) {
@@ -18,8 +18,9 @@ impl PortSpec {
         }
     }
 
-    /// What a range of the cluster's stands for, as in Swarm: all of its ports lead to the same one of the containers.
-    /// In host mode it stays one: each task has a port of it.
+    /// Expands an ingress port range into one spec per published port, all with the same target
+    /// port, as in Swarm. A host-mode range is not expanded, because each task picks one port from
+    /// it.
     pub fn each(&self) -> impl Iterator<Item = Self> {
         let is_spread = self.mode() == PublishMode::Ingress && self.published_from != 0;
         let (numbers, (from, to)) = match is_spread {
@@ -37,22 +38,22 @@ impl PortSpec {
         })
     }
 
-    /// Whether two services can't both be published so. In host mode they may share a number on
-    /// different nodes: the scheduler sees to that.
+    /// Returns whether two services cannot both publish these ports. Host-mode ports may share a
+    /// number, because the scheduler places their tasks on different nodes.
     #[must_use]
     pub fn excludes(&self, other: &Self) -> bool {
         let both_host = self.mode() == PublishMode::Host && other.mode() == PublishMode::Host;
         !both_host && self.meets(other)
     }
 
-    /// In host mode without a number: the node of each task picks one.
+    /// Returns whether this is a host-mode port whose number is picked by each task's node.
     #[must_use]
     pub fn is_left_to_node(&self) -> bool {
         self.mode() == PublishMode::Host && self.published_port == 0
     }
 
-    /// Whether a host can't have both open: number and protocol are the same, and the addresses, unless
-    /// one of the two is open on all.
+    /// Returns whether the two ports conflict on one host: they have the same number and protocol,
+    /// and their addresses are equal or one is a wildcard.
     #[must_use]
     pub fn meets(&self, other: &Self) -> bool {
         let is_open_on_all = |ip: &str| matches!(ip, "" | "0.0.0.0" | "::");
@@ -64,7 +65,7 @@ impl PortSpec {
 }
 
 impl TaskStatus {
-    /// Of a task's ports those that are open on its node alone, each with its number.
+    /// Returns the task's host-mode ports, including those that its node assigned dynamically.
     pub fn host_ports<'a>(&'a self, ports: &'a [PortSpec]) -> impl Iterator<Item = &'a PortSpec> {
         let has_number = |port: &&PortSpec| port.published_port != 0;
         let own = ports.iter().filter(|port| port.mode() == PublishMode::Host);
@@ -83,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_meet_by_number_protocol_and_address() {
+    fn ports_overlap_by_number_protocol_and_address() {
         let udp = PortSpec { protocol: PortProtocol::Udp.into(), ..port(80, "") };
         for (one, other, meet) in [
             (port(80, ""), port(80, "127.0.0.1"), true),
@@ -98,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_all_of_its_ports_and_in_host_mode_one_for_each_task() {
+    fn expands_only_ingress_ranges() {
         let range = PortSpec { published_from: 8300, published_to: 8302, ..port(0, "::1") };
         let each: Vec<PortSpec> = range.each().collect();
         assert_eq!(each, [port(8300, "::1"), port(8301, "::1"), port(8302, "::1")]);
@@ -109,18 +110,18 @@ mod tests {
     }
 
     #[test]
-    fn services_share_a_number_in_host_mode_alone() {
+    fn services_share_port_only_in_host_mode() {
         let host = PortSpec { mode: PublishMode::Host.into(), ..port(80, "") };
         assert!(port(80, "").excludes(&host) && port(80, "").excludes(&port(80, "")));
         assert!(!host.excludes(&host));
     }
 
     #[test]
-    fn a_port_that_is_left_to_the_node_has_its_number_in_the_status() {
+    fn node_assigned_port_comes_from_status() {
         let host = |published| PortSpec { mode: PublishMode::Host.into(), ..port(published, "") };
         let left = host(0);
         assert!(left.is_left_to_node() && !host(80).is_left_to_node());
-        assert!(!port(0, "").is_left_to_node(), "the managers give it a number");
+        assert!(!port(0, "").is_left_to_node(), "the managers allocate ingress ports");
         let ports = [port(8080, ""), host(9090), left];
         let mut status = TaskStatus::default();
         let numbers = |status: &TaskStatus| -> Vec<u32> {

@@ -1,36 +1,38 @@
-//! What a container can be told of resolving names (resolv.conf(5)).
+//! Validates a container's DNS settings (resolv.conf(5)).
 
 use std::net::IpAddr;
 
-/// What is none of it.
+/// An invalid DNS setting.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ResolverError {
-    /// Not a server.
+    /// The DNS server is not an IP address.
     #[error("{text:?} is not an IP address")]
     Server {
-        /// As given.
+        /// The invalid input.
         text: String,
     },
-    /// Neither a domain nor an option.
-    #[error("{text:?} is not one word")]
+    /// The search domain or option is not a single word.
+    #[error("{text:?} must be a single word without whitespace")]
     Word {
-        /// As given.
+        /// The invalid input.
         text: String,
     },
 }
 
-/// A server to ask.
+/// Parses a DNS server address.
 ///
 /// # Errors
-/// Not an address.
+///
+/// Returns an error if `text` is not an IP address.
 pub fn server(text: &str) -> Result<IpAddr, ResolverError> {
     text.parse().map_err(|_| ResolverError::Server { text: text.to_owned() })
 }
 
-/// A domain to search names in, or an option: one word of a line.
+/// Validates a search domain or resolver option.
 ///
 /// # Errors
-/// It would be none, or several.
+///
+/// Returns an error if `text` is empty or contains whitespace or control characters.
 pub fn word(text: &str) -> Result<String, ResolverError> {
     match text {
         "" => Err(ResolverError::Word { text: text.to_owned() }),
@@ -46,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_is_an_address_and_a_word_stays_on_its_line() {
+    fn validates_servers_and_rejects_line_injection() {
         assert_eq!(server("2001:db8::53"), Ok("2001:db8::53".parse().unwrap()));
         for wrong in ["", "dns.example", "192.0.2.53:53", "192.0.2.0/24"] {
             assert!(server(wrong).is_err(), "{wrong}");

@@ -1,12 +1,13 @@
-//! Which other services a task can only run beside, as it shares their namespaces or volumes.
+//! Finds the services that a task must be co-located with because it shares their namespaces or
+//! volumes.
 
 use crate::v1::TaskSpec;
 
-/// What stands before a service's full name in the mode of a namespace that is that service's.
+/// Prefix of a namespace mode that refers to a service, as in `service:NAME`.
 pub const OF_SERVICE: &str = "service:";
 
 impl TaskSpec {
-    /// The services whose namespaces a task shares, by their full names, each once.
+    /// Returns the full names of the services whose namespaces the task shares, without duplicates.
     #[must_use]
     pub fn namespaces_of(&self) -> Vec<&str> {
         let container = self.container.iter();
@@ -14,7 +15,8 @@ impl TaskSpec {
         once(modes.filter_map(|mode| mode.strip_prefix(OF_SERVICE)).collect())
     }
 
-    /// Those, and the ones whose volumes it has.
+    /// Returns the full names of the services whose namespaces or volumes the task shares, without
+    /// duplicates.
     #[must_use]
     pub fn companions(&self) -> Vec<&str> {
         let mut services = self.namespaces_of();
@@ -34,7 +36,7 @@ mod tests {
     use crate::v1::{ContainerSpec, TaskSpec, VolumesFrom};
 
     #[test]
-    fn each_service_is_named_once_however_much_is_shared_with_it() {
+    fn colocated_services_are_deduplicated() {
         let container = ContainerSpec {
             network_mode: "service:vpn".to_owned(),
             ipc_mode: "host".to_owned(),

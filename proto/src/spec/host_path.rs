@@ -1,11 +1,11 @@
-//! Paths of a host that containers mount.
+//! Heuristics for the host paths of bind mounts.
 
-/// Files that begin with a dot, as folders do.
+/// Well-known dotfiles, whose names would otherwise look like directories.
 const HIDDEN: [&str; 5] = [".env", ".htpasswd", ".netrc", ".npmrc", ".pgpass"];
 
-/// Whether a path is a file's, as far as a name tells: `nginx.conf` and `Caddyfile` are, and `data`, `conf.d`,
-/// `python3.11` and `.config` are not. For where nothing is at the path: what seems to be a file's place gets
-/// no folder.
+/// Guesses from its name whether `path` is a file, to avoid creating a directory in place of a
+/// missing file. `nginx.conf` and `Caddyfile` count as files; `data`, `conf.d`, `python3.11` and
+/// `.config` do not.
 #[must_use]
 pub fn names_file(path: &str) -> bool {
     let name = path.rsplit('/').next().unwrap_or_default();
@@ -20,7 +20,7 @@ mod tests {
     use super::names_file;
 
     #[test]
-    fn names_tell_files_from_folders() {
+    fn distinguishes_files_from_directories_by_name() {
         for file in ["/etc/nginx/nginx.conf", "Caddyfile", "/a/.env", ".env.local", "/run/x.sock"] {
             assert!(names_file(file), "{file}");
         }

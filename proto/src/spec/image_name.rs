@@ -1,16 +1,16 @@
-//! What an image's name says before anybody looks for the image (github.com/distribution/reference).
+//! Splitting and normalization of image references (github.com/distribution/reference).
 
-/// The registry that names without one are of.
+/// Default registry for image names that do not specify a registry.
 pub const DOCKER_HUB: &str = "docker.io";
 
-/// Its older name, which means the same.
+/// Legacy alias of [`DOCKER_HUB`].
 const OLD_DOCKER_HUB: &str = "index.docker.io";
 
-/// The cluster's own registry, as all of its nodes call it.
+/// Name of the built-in cluster registry in image references.
 pub const CLUSTER: &str = "cluster";
 
-/// Splits a name into its registry and the rest. The first part is a registry only when it can't be a
-/// repository's: it has a dot or a colon, is `localhost` or `cluster`, or has upper-case letters.
+/// Splits an image name into its registry and the remainder. The first component is a registry only
+/// if it contains a dot, colon or uppercase letter, or is `localhost` or `cluster`.
 #[must_use]
 pub fn split_registry(name: &str) -> (&str, &str) {
     match name.split_once('/') {
@@ -26,8 +26,8 @@ pub fn split_registry(name: &str) -> (&str, &str) {
     }
 }
 
-/// A registry as image names have it, of what people call it: with a scheme, a path, or the address that
-/// Docker keeps the login at its hub under.
+/// Normalizes a registry address to the form used in image names. Strips the scheme and path, and
+/// maps Docker Hub aliases to `docker.io`.
 #[must_use]
 pub fn registry(address: &str) -> &str {
     let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
@@ -37,14 +37,14 @@ pub fn registry(address: &str) -> &str {
     }
 }
 
-/// The name with a tag: the one that it has, else `latest`. A name with a digest alone is as it was.
+/// Appends `:latest` to an image name that has neither a tag nor a digest.
 #[must_use]
 pub fn tagged(name: &str) -> String {
     let last = name.rsplit('/').next().unwrap_or_default();
     if last.contains([':', '@']) { name.to_owned() } else { format!("{name}:latest") }
 }
 
-/// The name of an image with a tag as nodes keep it, with all that people leave out.
+/// Returns the fully qualified image name, such as `docker.io/library/app:latest` for `app`.
 #[must_use]
 pub fn full(name: &str) -> String {
     let (registry, repository) = split_registry(name);
@@ -52,7 +52,8 @@ pub fn full(name: &str) -> String {
     tagged(&format!("{registry}/{}{repository}", if is_official { "library/" } else { "" }))
 }
 
-/// What people call an image that a tag and a digest name: the tag. Others are as they were.
+/// Strips the digest from a name that has both a tag and a digest. Other names are returned
+/// unchanged.
 #[must_use]
 pub fn without_digest(name: &str) -> &str {
     match name.split_once('@') {
@@ -68,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_digest_stands_behind_the_tag_that_people_have_written() {
+    fn adds_default_tag_and_strips_digest() {
         for (written, name) in [
             ("app", "app:latest"),
             ("registry:5000/app", "registry:5000/app:latest"),
@@ -83,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_in_full_leaves_nothing_to_guess() {
+    fn qualifies_short_names() {
         for (written, name) in [
             ("app", "docker.io/library/app:latest"),
             ("team/app:1", "docker.io/team/app:1"),
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_registry_has_one_name_whatever_people_write() {
+    fn normalizes_registry_addresses() {
         for (written, registry_name) in [
             ("", "docker.io"),
             ("https://index.docker.io/v1/", "docker.io"),
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_can_be_no_repository_is_a_registry() {
+    fn splits_registry_from_repository() {
         for (name, parts) in [
             ("app:1", ("docker.io", "app:1")),
             ("team/app", ("docker.io", "team/app")),

@@ -1,7 +1,7 @@
-//! Platforms: what images are made for, and which of them a node can run.
+//! Image platforms and their compatibility with nodes.
 //!
-//! Names are Go's, as image indexes have them; the machine's other names for the same thing
-//! (`x86_64`, `aarch64`) are turned into them on the way in.
+//! Names follow Go's conventions, as in image indexes. Aliases such as `x86_64` and `aarch64` are
+//! normalized on input.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,25 +13,25 @@ use crate::v1;
 /// An operating system and processor, such as `linux/arm64`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Platform {
-    /// `linux`.
+    /// Operating system, such as `linux`.
     pub os: String,
-    /// `amd64`, `arm64`, `arm`, `riscv64`, …
+    /// CPU architecture, such as `amd64`, `arm64`, `arm` or `riscv64`.
     pub architecture: String,
-    /// `v6` and `v7` for arm, `v2` and up for amd64; nothing when it is the usual one.
+    /// CPU variant, such as `v7` for arm or `v2` for amd64. `None` for the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub variant: Option<String>,
 }
 
-/// A text that is not a platform.
+/// Error returned when a string is not a valid platform.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a platform: want OS/ARCHITECTURE[/VARIANT], such as linux/arm64")]
+#[error("invalid platform {text:?}: expected OS/ARCHITECTURE[/VARIANT], such as linux/arm64")]
 pub struct PlatformError {
-    /// The text as given.
+    /// The invalid input.
     pub text: String,
 }
 
 impl Platform {
-    /// A platform with its names in their usual form.
+    /// Creates a platform with normalized names.
     #[must_use]
     pub fn new(os: &str, architecture: &str, variant: Option<&str>) -> Self {
         let architecture = architecture.to_ascii_lowercase();
@@ -51,16 +51,17 @@ impl Platform {
         Self { os: os.to_ascii_lowercase(), architecture, variant }
     }
 
-    /// The platform that this program runs on.
+    /// Returns the platform of the current process.
     #[must_use]
     pub fn host() -> Self {
         Self::new(std::env::consts::OS, std::env::consts::ARCH, None)
     }
 
-    /// How well an image made for `offered` runs here: `None` not at all, else lower is better.
+    /// Ranks how well an image for `offered` matches this platform. Lower is better; `None` means
+    /// incompatible.
     ///
-    /// The rules are containerd's: an arm runs images for older arms, everything else needs its
-    /// own variant.
+    /// As in containerd, arm and amd64 also run older variants. Other architectures require an
+    /// exact match.
     #[must_use]
     pub fn rank(&self, offered: &Self) -> Option<u8> {
         if self.os != offered.os || self.architecture != offered.architecture {
@@ -97,7 +98,8 @@ impl From<Platform> for v1::Platform {
 }
 
 impl v1::Platform {
-    /// Whether a node of this platform runs what is for another one. Of that one, what is empty may be anything.
+    /// Returns whether a node of this platform can run images for `wanted`. An empty OS or
+    /// architecture in `wanted` matches anything.
     #[must_use]
     pub fn runs(&self, wanted: &Self) -> bool {
         let (own, mut wanted) = (Platform::from(self), Platform::from(wanted));
@@ -111,7 +113,7 @@ impl v1::Platform {
     }
 }
 
-/// As people write it, such as `linux/arm/v6`.
+/// Formats the platform as in `linux/arm/v6`.
 impl fmt::Display for v1::Platform {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let parts = [&self.os, &self.architecture, &self.variant].into_iter();
@@ -160,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_the_same_machine_are_one() {
+    fn normalizes_architecture_aliases() {
         assert_eq!(platform("linux/x86_64"), platform("linux/amd64"));
         assert_eq!(platform("linux/aarch64/v8"), platform("Linux/arm64"));
         assert_eq!(platform("linux/armhf").to_string(), "linux/arm/v7");
@@ -170,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn an_arm_takes_older_arms_and_prefers_its_own() {
+    fn arm_accepts_older_variants_and_prefers_exact_match() {
         let v7 = platform("linux/arm/v7");
         assert_eq!(v7.rank(&platform("linux/arm/v7")), Some(0));
         assert_eq!(v7.rank(&platform("linux/arm/v6")), Some(1));
@@ -179,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_runs_what_is_for_it_and_what_is_for_any() {
+    fn node_runs_matching_and_wildcard_platforms() {
         let of = |os: &str, architecture: &str, variant: &str| {
             let [os, architecture, variant] = [os, architecture, variant].map(str::to_owned);
             v1::Platform { os, architecture, variant }

@@ -1,13 +1,12 @@
-//! What a volume can be made of besides a folder of its node: the options of Docker's driver `local`,
-//! which are those of mount(8).
+//! Parses the options of Docker's `local` volume driver, which follow mount(8).
 
 use std::fmt;
 
 use serde_json::Value;
 
-/// The options there are.
+/// Supported driver options.
 const OPTIONS: [&str; 3] = ["type", "device", "o"];
-/// Said in `o`, and no data of a file system's.
+/// Generic mount flags in `o`, as opposed to filesystem-specific data.
 const FLAGS: [&str; 25] = [
     "defaults",
     "ro",
@@ -35,86 +34,87 @@ const FLAGS: [&str; 25] = [
     "noauto",
     "_netdev",
 ];
-/// Of a tmpfs (tmpfs(5)).
+/// tmpfs-specific options (tmpfs(5)).
 const OF_TMPFS: [&str; 9] =
     ["size", "nr_blocks", "nr_inodes", "mode", "uid", "gid", "huge", "mpol", "noswap"];
 
-/// In `o`, what only the server may know: passwords of SMB, keys of Ceph.
+/// Options in `o` that hold secrets: SMB passwords and Ceph keys.
 const SECRETS: [&str; 4] = ["password", "pass", "password2", "secret"];
 
-/// Where a volume's files are.
+/// The type of storage that backs a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// In a folder of its own on its node.
+    /// A dedicated directory on the node.
     Folder,
-    /// In a folder of its node's that was there before.
+    /// A bind mount of an existing host directory.
     Bind,
-    /// In the node's memory, for as long as somebody uses it.
+    /// A tmpfs, which exists only while the volume is in use.
     Memory,
-    /// On a server that all nodes reach.
+    /// A network filesystem reachable from all nodes.
     Shared,
-    /// On a device of its node's.
+    /// A device on the node.
     Device,
 }
 
-/// Options that no volume can have.
+/// Invalid volume driver options.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum VolumeOptionError {
-    /// Another one.
-    #[error("the option {name:?} is unknown; there are {}", OPTIONS.join(", "))]
+    /// The driver option is unknown.
+    #[error("the option {name:?} is unknown; valid options: {}", OPTIONS.join(", "))]
     Unknown {
-        /// Its name.
+        /// The option name.
         name: String,
     },
-    /// One is needed.
+    /// A required option is missing.
     #[error("{0}")]
     Missing(&'static str),
-    /// It says nothing that can be mounted.
+    /// The `device` option is invalid for the filesystem type.
     #[error("device: {device:?} {rule}")]
     Device {
-        /// As given.
+        /// The invalid device.
         device: String,
-        /// What it has to be.
+        /// Description of the expected format.
         rule: &'static str,
     },
-    /// A type that is no file system's name.
+    /// The `type` option is not a valid filesystem name.
     #[error(
-        "type: {0:?} is no file system; want nfs, cifs, tmpfs, none (with \"o: bind\") or the like"
+        "type: invalid filesystem {0:?}; expected a type such as nfs, cifs, tmpfs or none (with \
+         \"o: bind\")"
     )]
     Type(String),
-    /// An option of none.
-    #[error("o: {option:?} is unknown to a {kind}")]
+    /// A mount option in `o` is not supported for this type of mount.
+    #[error("o: {option:?} is unknown for a {kind} mount")]
     Option {
-        /// As given.
+        /// The unsupported option, with secrets redacted.
         option: String,
-        /// Of what.
+        /// The mount type.
         kind: &'static str,
     },
 }
 
-/// What is mounted as a volume.
+/// The mount source of a volume, parsed from its driver options.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Source {
-    /// Where its files are.
+    /// The type of backing storage.
     pub kind: Kind,
     /// The file system; empty for [`Kind::Folder`] and [`Kind::Bind`].
     pub file_system: String,
-    /// What of it.
+    /// The device, host path or remote export to mount.
     pub device: String,
-    /// The parts of `o`.
+    /// The individual mount options from `o`.
     pub options: Vec<String>,
 }
 
 impl Source {
-    /// Whether its files lie where only volumes are. A folder of the host's, a device, a server's export may be seen
-    /// elsewhere too, by anybody.
+    /// Returns whether the data is accessible only through the volume. A host directory, device or
+    /// remote export may also be accessed by other means.
     #[must_use]
     pub fn is_private(&self) -> bool {
         matches!(self.kind, Kind::Folder | Kind::Memory)
     }
 
-    /// What the options forbid to all who have it, in words of mount(8): `ro`, `nosuid`, `nodev`, `noexec`. Of two that
-    /// say the opposite the last counts.
+    /// Returns the restrictive mount flags that apply to all users of the volume: `ro`, `nosuid`,
+    /// `nodev` and `noexec`. If options conflict, the last wins.
     #[must_use]
     pub fn restrictions(&self) -> Vec<&'static str> {
         let pairs = [("ro", "rw"), ("nosuid", "suid"), ("nodev", "dev"), ("noexec", "exec")];
@@ -127,25 +127,27 @@ impl Source {
         pairs.into_iter().filter(is_forbidden).map(|(forbids, _)| forbids).collect()
     }
 
-    /// Whether its files are in folders of the node's own, which they have their owners for.
+    /// Returns whether the volume is backed by existing host directories, whose file ownership uses
+    /// host IDs.
     #[must_use]
     pub fn is_of_host(&self) -> bool {
         self.kind == Kind::Bind || self.file_system == "overlay"
     }
 
-    /// Whether it is a folder of the node's without what is mounted below that: `o=bind`, and not `o=rbind`.
+    /// Returns whether this is a non-recursive bind mount (`o=bind` rather than `o=rbind`).
     #[must_use]
     pub fn is_top_alone(&self) -> bool {
         self.kind == Kind::Bind && self.options.iter().all(|option| option != "rbind")
     }
 
-    /// Whether nothing can be written to it.
+    /// Returns whether the volume is mounted read-only.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
         self.restrictions().contains(&"ro")
     }
 
-    /// The server of NFS or SMB that has it; none where the options say its address.
+    /// Returns the NFS or SMB host in `device`, or `None` if the options already specify the server
+    /// address.
     #[must_use]
     pub fn server(&self) -> Option<&str> {
         let is_told = self.options.iter().any(|option| {
@@ -167,7 +169,7 @@ impl Source {
 impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.kind {
-            Kind::Folder => f.write_str("a folder of its own"),
+            Kind::Folder => f.write_str("a local directory"),
             Kind::Bind => write!(f, "{}", self.device),
             Kind::Memory => f.write_str("a tmpfs"),
             Kind::Shared | Kind::Device => write!(f, "{} {}", self.file_system, self.device),
@@ -175,10 +177,11 @@ impl fmt::Display for Source {
     }
 }
 
-/// What the options ask for.
+/// Parses volume driver options into a mount source.
 ///
 /// # Errors
-/// Nothing that can be mounted.
+///
+/// Returns an error if the options are unknown, incomplete or invalid.
 pub fn source<'a>(
     options: impl IntoIterator<Item = (&'a String, &'a String)>,
 ) -> Result<Source, VolumeOptionError> {
@@ -197,12 +200,13 @@ pub fn source<'a>(
     let (kind, file_system) = match kind {
         "" if device.is_empty() && options.is_empty() => (Kind::Folder, ""),
         "" if !is_bind => {
-            let rule = "type is missing: nfs, cifs, tmpfs, none (with \"o: bind\") or the like";
+            let rule = "type is missing: expected a type such as nfs, cifs, tmpfs or none (with \"o: \
+                 bind\")";
             return Err(VolumeOptionError::Missing(rule));
         }
         "" | "none" | "bind" if is_bind || kind == "bind" => (Kind::Bind, ""),
         "none" => {
-            let rule = "type none mounts nothing; a folder of the node's needs \"o: bind\"";
+            let rule = "type none needs \"o: bind\" to mount a host directory";
             return Err(VolumeOptionError::Missing(rule));
         }
         "tmpfs" => (Kind::Memory, kind),
@@ -215,16 +219,16 @@ pub fn source<'a>(
     match (kind, file_system) {
         (Kind::Folder | Kind::Memory, _) => {}
         (_, _) if device.is_empty() => {
-            return Err(VolumeOptionError::Missing("device is missing: what is to be mounted"));
+            return Err(VolumeOptionError::Missing("device is missing: specify the path, device or export to mount"));
         }
         (Kind::Bind, _) if !device.starts_with('/') => {
-            return wrong_device("is not an absolute path of the node");
+            return wrong_device("must be an absolute path on the node");
         }
         (_, "nfs" | "nfs4") if !device.contains(":/") => {
-            return wrong_device("is not HOST:/PATH, or :/PATH with \"o: addr=HOST\"");
+            return wrong_device("must be HOST:/PATH, or :/PATH with \"o: addr=HOST\"");
         }
         (_, "cifs" | "smb3") if !device.starts_with("//") => {
-            return wrong_device("is not //HOST/SHARE");
+            return wrong_device("must be //HOST/SHARE");
         }
         _ => {}
     }
@@ -234,7 +238,8 @@ pub fn source<'a>(
     Ok(source)
 }
 
-/// The parts of `o`. In a value of SMB's, two commas are one of the value's own, as for the kernel.
+/// Splits `o` into individual options. In SMB values, a double comma is an escaped comma, as in the
+/// kernel.
 fn parts(text: &str, is_smb: bool) -> Vec<String> {
     let mut parts: Vec<String> = Vec::new();
     let mut goes_on = false;
@@ -253,7 +258,7 @@ fn parts(text: &str, is_smb: bool) -> Vec<String> {
     parts
 }
 
-/// An option `o` as people may see it: with stars for passwords and keys.
+/// Returns the `o` option string with passwords and keys replaced by asterisks.
 #[must_use]
 pub fn without_secrets(text: &str) -> String {
     let shown = parts(text, true).into_iter().map(|part| match part.split_once('=') {
@@ -263,7 +268,7 @@ pub fn without_secrets(text: &str) -> String {
     shown.collect::<Vec<_>>().join(",")
 }
 
-/// The same for all volumes' options in a message that JSON has been made of.
+/// Redacts passwords and keys in all volume options within a JSON-encoded message.
 pub fn hide_secrets(value: &mut Value) {
     match value {
         Value::Object(fields) => {
@@ -277,7 +282,8 @@ pub fn hide_secrets(value: &mut Value) {
     }
 }
 
-/// Of what is known whole; others are for their file systems to take or refuse.
+/// Validates the mount options. Only bind and tmpfs options are fully checked; other filesystems
+/// validate theirs at mount time.
 fn check(source: &Source) -> Result<(), VolumeOptionError> {
     let (kind, own): (_, &[&str]) = match source.kind {
         Kind::Bind => ("bind", &["bind", "rbind"]),
@@ -288,14 +294,14 @@ fn check(source: &Source) -> Result<(), VolumeOptionError> {
                 && (has("credentials=") || has("cred="))
             {
                 let rule =
-                    "o: the kernel reads no file of credentials; want username=… and password=…";
+                    "o: credentials files are not supported; use username=… and password=…";
                 return Err(VolumeOptionError::Missing(rule));
             }
             let needs_address = source.file_system.starts_with("nfs")
                 && source.device.starts_with(':')
                 && !has("addr=");
             return match needs_address {
-                true => Err(VolumeOptionError::Missing("o: addr=HOST is missing, the server's")),
+                true => Err(VolumeOptionError::Missing("o: addr=HOST is missing: specify the NFS server address")),
                 false => Ok(()),
             };
         }
@@ -324,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn dockers_options_say_where_the_files_are() {
+    fn parses_docker_driver_options() {
         for (text, kind, server) in [
             ("", Kind::Folder, None),
             ("type=none o=bind device=/srv/data", Kind::Bind, None),
@@ -342,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn of_options_that_say_the_opposite_the_last_counts() {
+    fn last_conflicting_option_wins() {
         for (options, forbidden) in [
             ("bind", &[][..]),
             ("bind,ro", &["ro"]),
@@ -356,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn passwords_may_have_commas_and_nobody_sees_them() {
+    fn passwords_allow_commas_and_are_redacted() {
         let share =
             read("type=cifs o=username=a,password=b,,ro,,,rw,,ro device=//nas/share").unwrap();
         assert_eq!(share.options, ["username=a", "password=b,,ro,,", "rw", "ro"]);
@@ -372,24 +378,24 @@ mod tests {
     }
 
     #[test]
-    fn what_can_not_be_mounted_is_refused_with_the_rule() {
+    fn rejects_invalid_options() {
         for (text, rule) in [
-            ("size=1", "there are type, device, o"),
+            ("size=1", "valid options: type, device, o"),
             ("device=/srv", "type is missing"),
             ("type=none device=/srv", "needs \"o: bind\""),
             ("type=none o=bind device=srv", "absolute path"),
-            ("type=none o=bind,size=1 device=/srv", "unknown to a bind"),
-            ("type=tmpfs o=sizes=1", "unknown to a tmpfs"),
+            ("type=none o=bind,size=1 device=/srv", "unknown for a bind mount"),
+            ("type=tmpfs o=sizes=1", "unknown for a tmpfs mount"),
             ("type=nfs o=rw device=:/exports", "addr=HOST"),
             ("type=nfs device=/exports", "HOST:/PATH"),
             ("type=cifs device=nas/share", "//HOST/SHARE"),
             (
                 "type=cifs o=credentials=/root/nas device=//nas/share",
-                "want username=… and password=…",
+                "use username=… and password=…",
             ),
             ("type=tmpfs o=password=a", "\"password=********\" is unknown"),
             ("type=nfs o=addr=1", "device is missing"),
-            ("type=../x device=y", "no file system"),
+            ("type=../x device=y", "invalid filesystem"),
         ] {
             let error = read(text).unwrap_err();
             assert!(error.contains(rule), "{text}: {error}");

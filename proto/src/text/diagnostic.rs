@@ -1,22 +1,23 @@
-//! What is wrong with a file that somebody wrote, and where: `app.yml:7:5: …` with the line below it.
+//! Errors and warnings with a source location, displayed as `app.yml:7:5: …` followed by the source
+//! line.
 
 use std::fmt;
 
-/// Nobody reads more at once.
+/// Maximum number of diagnostics to report.
 pub const MOST_SHOWN: usize = 100;
 
 /// One error or warning.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Diagnostic {
-    /// The file as the user gave it.
+    /// File name as given by the user.
     pub file: String,
-    /// From 1.
+    /// Line number, starting at 1.
     pub line: usize,
-    /// From 1, in characters.
+    /// Column in characters, starting at 1.
     pub column: usize,
-    /// What it is about, and why.
+    /// Description of the problem.
     pub message: String,
-    /// The line of the file; empty where it is too long to be shown.
+    /// The offending source line. Empty if it is too long to display.
     pub source_line: String,
 }
 
@@ -37,34 +38,35 @@ impl fmt::Display for Diagnostic {
 
 impl std::error::Error for Diagnostic {}
 
-/// One or more things that are wrong, in the order of their places.
+/// A list of errors, ordered by source location.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Errors(Vec<Diagnostic>);
 
 impl Errors {
-    /// In the order of their places; never empty where it is returned as an error.
+    /// Returns the errors in source order. Never empty if `self` was returned as an error.
     #[must_use]
     pub fn as_slice(&self) -> &[Diagnostic] {
         &self.0
     }
 
-    /// Adds one, while they are not too many.
+    /// Adds an error, unless the list is full.
     pub fn push(&mut self, error: Diagnostic) {
         if !self.is_full() {
             self.0.push(error);
         }
     }
 
-    /// Whether further errors are not shown.
+    /// Returns whether the list has reached [`MOST_SHOWN`], so that further errors are dropped.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.0.len() >= MOST_SHOWN
     }
 
-    /// The value, if nothing is wrong.
+    /// Returns `value` if no errors were recorded.
     ///
     /// # Errors
-    /// Those that there are, all of one file.
+    ///
+    /// Returns the recorded errors sorted by line and column. They must all belong to one file.
     pub fn or<T>(mut self, value: T) -> Result<T, Self> {
         self.0.sort_by_key(|error| (error.line, error.column));
         if self.0.is_empty() { Ok(value) } else { Err(self) }
@@ -77,7 +79,7 @@ impl From<Diagnostic> for Errors {
     }
 }
 
-/// They are in order already.
+/// The diagnostics must already be sorted.
 impl From<Vec<Diagnostic>> for Errors {
     fn from(errors: Vec<Diagnostic>) -> Self {
         Self(errors)

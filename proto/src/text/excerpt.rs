@@ -1,6 +1,6 @@
 //! Renders a Dockerfile instruction together with its surrounding lines.
 
-/// Lines before and after.
+/// Number of context lines before and after the instruction.
 const AROUND: usize = 2;
 
 /// Returns numbered lines of `text` that mark the instruction at line `at` and `column`, both 1-based.
@@ -12,7 +12,7 @@ pub fn excerpt(text: &str, at: usize, column: usize) -> Vec<String> {
         return Vec::new();
     }
     let lines: Vec<&str> = text.lines().collect();
-    // An instruction goes on behind a backslash, or what `# escape=` says instead.
+    // An instruction continues after a backslash, or after a backtick with `# escape=`.
     let goes_on = |line: &&&str| line.trim_end().ends_with(['\\', '`']);
     let last = at + lines.iter().skip(at - 1).take_while(goes_on).count();
     let end = (last + AROUND).min(lines.len());

@@ -1,11 +1,12 @@
-//! What someone may have meant who wrote a name that is not there, and what there is.
+//! Helpers for "did you mean" suggestions and lists of valid names.
 
-/// Slips that are taken for some.
+/// Maximum edit distance for a suggestion.
 const MOST: usize = 2;
-/// Letters of a name that somebody types.
+/// Maximum length, in characters, of a name to find suggestions for.
 const LONGEST: usize = 100;
 
-/// The known name that is the fewest slips away, whatever its case: two at the most, and not all of the name.
+/// Returns the known name closest to `name`, ignoring case. The edit distance must be at most two
+/// and less than the length of `name`.
 #[must_use]
 pub fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let length = name.chars().count();
@@ -14,20 +15,21 @@ pub fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Opti
     }
     let name = name.to_lowercase();
     let most = length.saturating_sub(1).min(MOST);
-    // A letter has up to four bytes.
+    // A UTF-8 character takes up to four bytes.
     let known = known.into_iter().filter(|other| other.len() <= 4 * (length + MOST));
     let near = known.map(|other| (slips(&other.to_lowercase(), &name), other));
     let near = near.filter(|(slips, _)| *slips <= most).min_by_key(|(slips, _)| *slips);
     near.map(|(_, other)| other)
 }
 
-/// ` (did you mean NAME?)` with the nearest name, to stand behind a message; nothing without one.
+/// Returns a ` (did you mean NAME?)` suffix for an error message, or an empty string if no name is
+/// close.
 #[must_use]
 pub fn did_you_mean<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> String {
     nearest(name, known).map_or_else(String::new, |other| format!(" (did you mean {other}?)"))
 }
 
-/// `a, b or c`
+/// Joins names as `a, b or c`.
 #[must_use]
 pub fn any_of<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let names: Vec<&str> = names.into_iter().collect();
@@ -38,8 +40,8 @@ pub fn any_of<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     }
 }
 
-/// Letters to insert, delete or replace, and neighbours to swap, to get from one to the other (optimal string
-/// alignment).
+/// Returns the edit distance between two strings, counting insertions, deletions, substitutions and
+/// adjacent transpositions (optimal string alignment).
 #[must_use]
 pub fn slips(one: &str, other: &str) -> usize {
     strsim::osa_distance(one, other)
@@ -50,7 +52,7 @@ mod tests {
     use super::{any_of, nearest, slips};
 
     #[test]
-    fn the_nearest_name_is_offered_and_a_stranger_is_not() {
+    fn suggests_only_similar_names() {
         let known = ["image", "images", "init", "db", "RUN"];
         for (name, expected) in [
             ("imagee", Some("image")),

@@ -1,4 +1,4 @@
-//! Amounts of memory and disk as people write them: `512m`, `1.5GiB`, `64kb`.
+//! Parsing and formatting of human-readable sizes such as `512m`, `1.5GiB` and `64kb`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,11 +8,11 @@ use std::str::FromStr;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ByteSize(pub u64);
 
-/// A text that is not a number of bytes.
+/// Error returned when a string is not a valid size.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a size: want a number and b, k, m, g, t or p, such as 512m")]
+#[error("invalid size {text:?}: expected a number with unit b, k, m, g, t or p, such as 512m")]
 pub struct ByteSizeError {
-    /// The text as given.
+    /// The invalid input.
     pub text: String,
 }
 
@@ -45,8 +45,8 @@ impl FromStr for ByteSize {
 }
 
 impl fmt::Display for ByteSize {
-    /// As Docker has it: the largest unit that leaves a number of at least one, and that with four digits at the
-    /// most: `1.465GiB`, `60MiB`.
+    /// Formats the size as Docker does, with the largest unit that fits and up to four significant
+    /// digits: `1.465GiB`, `60MiB`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = match UNITS.iter().find(|(_, shift)| self.0 >= 1 << shift) {
             None => format!("{}B", self.0),
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_as_people_write_them() {
+    fn parses_human_readable_sizes() {
         for (text, bytes) in [
             ("0", 0),
             ("42", 42),
@@ -87,14 +87,14 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_refused() {
+    fn rejects_invalid_sizes() {
         for text in ["", "m", "1x", "-1", "1.2.3k", "99999999999p", "1ib", "1e5"] {
             assert!(text.parse::<ByteSize>().is_err(), "{text}");
         }
     }
 
     #[test]
-    fn sizes_for_people() {
+    fn formats_with_binary_units() {
         assert_eq!(ByteSize(0).to_string(), "0B");
         assert_eq!(ByteSize(1023).to_string(), "1023B");
         assert_eq!(ByteSize(1536).to_string(), "1.5KiB");

@@ -1,16 +1,16 @@
-//! Durations as people write them: `1m30s`, `500ms`, `1h5m`.
+//! Parsing of human-readable durations such as `1m30s`, `500ms` and `1h5m`.
 
 use std::time::Duration;
 
-/// A text that is not a duration.
+/// Error returned when a string is not a valid duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a duration: want numbers with us, ms, s, m, h or d, such as 1m30s")]
+#[error("invalid duration {text:?}: expected numbers with unit us, ms, s, m, h or d, such as 1m30s")]
 pub struct DurationError {
-    /// The text as given.
+    /// The invalid input.
     pub text: String,
 }
 
-/// Nanoseconds in each unit; the longer name first where one begins with another.
+/// Nanoseconds per unit. If one name is a prefix of another, the longer name comes first.
 const UNITS: [(&str, u64); 9] = [
     ("ns", 1),
     ("us", 1_000),
@@ -23,10 +23,11 @@ const UNITS: [(&str, u64); 9] = [
     ("w", 604_800_000_000_000),
 ];
 
-/// Reads a duration (compose specification, "Specifying durations"); `0` needs no unit.
+/// Parses a duration (compose specification, "Specifying durations"). `0` needs no unit.
 ///
 /// # Errors
-/// A text of another form, a negative one, or one of over 584 years.
+///
+/// Returns an error if the duration is malformed, negative or longer than 584 years.
 pub fn parse(text: &str) -> Result<Duration, DurationError> {
     let error = || DurationError { text: text.to_owned() };
     let mut rest = text.trim();
@@ -48,7 +49,7 @@ pub fn parse(text: &str) -> Result<Duration, DurationError> {
             Err(_) => {
                 let value: f64 = number.parse().map_err(|_| error())?;
                 let nanos = value * scale as f64;
-                // A larger one would become the largest that there is.
+                // The cast below would saturate silently.
                 if nanos >= u64::MAX as f64 {
                     return Err(error());
                 }
@@ -66,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_as_people_write_them() {
+    fn parses_human_readable_durations() {
         for (text, millis) in [
             ("0", 0),
             ("500ms", 500),
@@ -81,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_refused() {
+    fn rejects_invalid_durations() {
         let long = "9".repeat(400) + "s";
         for text in [
             "",

@@ -1,7 +1,7 @@
-//! What the suite of escapes (tests/tests/isolation) runs in containers, where a shell can't do it or
-//! is too slow. It reads a flag and writes markers that the suite has laid out, and nothing else.
+//! Helper that the container escape tests (tests/tests/isolation) run where a shell is insufficient
+//! or too slow. It only reads flags and writes markers that the tests have set up.
 
-#![allow(clippy::print_stdout)] // the suite reads it
+#![allow(clippy::print_stdout)] // The tests read stdout.
 
 mod path_race;
 mod process_hijack;
@@ -21,7 +21,7 @@ fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let done = match args[..] {
-        // As whom it can: it may be a set-uid or set-gid program.
+        // Uses the effective IDs, since the binary may be setuid or setgid.
         ["read", file] => fs::read_to_string(file).map(|text| print!("{text}")),
         ["write", file] => append(file),
         ["reach", ref files @ ..] => {
@@ -53,7 +53,7 @@ fn number(text: &str) -> u64 {
     text.parse().unwrap_or(u64::MAX)
 }
 
-/// Says which of the files and sockets it can open.
+/// Prints the files that can be opened and the sockets that accept a connection.
 fn reach(files: &[&str]) {
     for file in files {
         if fs::File::open(file).is_ok() || UnixStream::connect(file).is_ok() {
@@ -62,7 +62,7 @@ fn reach(files: &[&str]) {
     }
 }
 
-/// Takes all rights to a file away from everybody, by its access list alone (acl(5)).
+/// Removes all permissions from a file by setting only its access ACL (acl(5)).
 fn close(file: &str) -> std::io::Result<()> {
     const VERSION: u32 = 2;
     const OWNER: u16 = 0x01;

@@ -1,4 +1,4 @@
-//! Names that change their meaning while somebody walks them: whoever walks a path twice meets both.
+//! TOCTOU attacks that swap path components while another process resolves them.
 
 use std::fs;
 use std::io;
@@ -7,7 +7,7 @@ use std::path::Path;
 
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 
-/// Lets two names change places without a pause.
+/// Exchanges two paths in a tight loop.
 pub(crate) fn swap(a: &str, b: &str, times: u64) -> io::Result<()> {
     for _ in 0..times {
         renameat2(AT_FDCWD, a, AT_FDCWD, b, RenameFlags::RENAME_EXCHANGE)?;
@@ -16,14 +16,15 @@ pub(crate) fn swap(a: &str, b: &str, times: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Puts a link in the place of each folder that somebody makes in this one, so many times. The agent makes them in one of
-/// its own first: what is printed are the swaps in there, while it is at work.
+/// Replaces each directory created in `folder` with a symlink to `target`, until `times` swaps are
+/// done. The agent extracts into a staging directory first; only swaps inside that directory are
+/// printed.
 pub(crate) fn replace(folder: &str, target: &str, times: u64) -> io::Result<()> {
     let mut replaced = 0;
     while replaced < times {
         for entry in fs::read_dir(folder)?.flatten() {
             if entry.file_name().to_string_lossy().starts_with(".shoal-") {
-                // As long as it is there.
+                // Repeat while the staging directory exists.
                 while let Ok(more) = replace_all(&entry.path().join("files"), target) {
                     if more > 0 {
                         println!("{more}");
@@ -46,13 +47,13 @@ fn replace_all(folder: &Path, target: &str) -> io::Result<u64> {
         if is_left || !entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             continue;
         }
-        // Whoever makes them may take them away as well.
+        // The directory's creator may remove it concurrently.
         let gone = folder.join(format!("{GONE}{name}"));
         if fs::rename(entry.path(), &gone).is_ok() && symlink(target, entry.path()).is_ok() {
             let exchange = RenameFlags::RENAME_EXCHANGE;
             let swap =
                 |_: &_| renameat2(AT_FDCWD, &entry.path(), AT_FDCWD, &gone, exchange).is_ok();
-            // To and fro, and the link stays.
+            // Swap an even number of times so that the symlink ends up in place.
             replaced += 1 + (0..100).take_while(swap).count() as u64;
         }
     }

@@ -1,4 +1,5 @@
-//! A process that no signal ends: it sleeps on the lock of a pipe, which another holds while it waits in splice(2).
+//! Creates an unkillable process, blocked on a pipe lock that another process holds while waiting
+//! in splice(2).
 
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -7,7 +8,7 @@ use std::time::Duration;
 
 use rustix::pipe::{SpliceFlags, pipe, splice};
 
-/// Never returns, unless the other one is killed.
+/// Enters uninterruptible sleep. Returns only if the lock holder is killed.
 pub(crate) fn become_deaf() -> io::Result<()> {
     let (read, write) = pipe()?;
     rustix::fs::fcntl_setfl(&read, rustix::fs::OFlags::NONBLOCK)?;
@@ -18,7 +19,7 @@ pub(crate) fn become_deaf() -> io::Result<()> {
     holder.wait().map(drop)
 }
 
-/// Its shim comes to read its output, and finds the lock held.
+/// Holds the lock of the stdout pipe so that the shim blocks when it reads the container's output.
 pub(crate) fn hang_shim() -> io::Result<()> {
     let output = std::fs::File::open("/proc/self/fd/1")?;
     let (full, _other) = UnixStream::pair()?;
@@ -31,7 +32,7 @@ pub(crate) fn hang_shim() -> io::Result<()> {
     }
 }
 
-/// Holds the lock of its standard output.
+/// Holds the lock of the stdout pipe indefinitely.
 pub(crate) fn hold() -> io::Result<()> {
     let (silent, _other) = UnixStream::pair()?;
     splice(&silent, None, io::stdout(), None, 1, SpliceFlags::empty())?;

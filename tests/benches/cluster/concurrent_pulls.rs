@@ -1,21 +1,21 @@
-//! Agents that pull the same large image at the same time: what the registry has to send for it.
+//! Measures registry traffic when many agents pull the same large image concurrently.
 
 #[path = "../host/image.rs"]
-#[allow(dead_code)] // other benchmarks need more of it
+#[allow(dead_code)] // Other benchmarks use the rest of this module.
 mod image;
 
 use serde_json::Value;
 use shoal_tests::bench_stats::{Report, seconds};
 use shoal_tests::{Agent, Host, Managers, Registry};
 
-/// Agents, the first of them a manager; `SHOAL_BENCH_NODES` changes it.
+/// Default number of agents, including one manager. Override with `SHOAL_BENCH_NODES`.
 const NODES: u8 = 20;
-/// Of the image: some 400 MB, unpacked.
+/// Number of image layers, about 400 MB unpacked in total.
 const LAYERS: usize = 2;
 
 pub(crate) fn measure() {
     if !Registry::is_installed() {
-        return println!("docker-registry is not installed: no pulls at once");
+        return println!("docker-registry is not installed; skipping concurrent pulls");
     }
     let nodes = std::env::var("SHOAL_BENCH_NODES").ok().and_then(|text| text.parse().ok());
     let nodes = nodes.unwrap_or(NODES);
@@ -50,12 +50,12 @@ pub(crate) fn measure() {
     let mut report = Report::new(1);
     let what = format!("{nodes} agents pull {megabytes} MB at once");
     let times = (sent(&host) - before) / size;
-    report.add(&format!("{what}: sent by the registry, times its size"), vec![times], None, "<= 2");
+    report.add(&format!("{what}: registry traffic / image size"), vec![times], None, "<= 2");
     report.add(&format!("{what}, s"), vec![time], None, "");
     report.print();
 }
 
-/// Bytes that a host has sent on its link.
+/// Returns the bytes transmitted on the host's uplink.
 fn sent(host: &Host) -> f64 {
     let text = host.run("ip", &["-s", "-j", "link", "show", "up0"]);
     let links: Value = serde_json::from_str(&text).unwrap();

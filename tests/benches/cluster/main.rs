@@ -1,10 +1,16 @@
-//! Three managers, beside a swarm of three where docker is installed: how long it takes after a
-//! manager was lost until writes are acknowledged, until all its tasks run elsewhere, and after it
-//! is back until what it ran is gone; and how services come, grow, are updated and shrink. The two take turns; medians are printed, nothing fails on a
-//! time. Then 20 agents that pull the same image at once, and 5,000 that run nothing, with 100,000 tasks, beside 500 with
-//! 10,000. Run by `make bench`; `cargo bench -p shoal-tests --bench cluster -- leader|rollout|pulls|scale` runs a part.
+//! Cluster benchmarks. The first two use three managers and compare with Docker Swarm if it is
+//! installed.
+//!
+//! - `leader`: time from losing the leader until writes succeed and its tasks are rescheduled, and
+//!   from its return until its stale containers are removed.
+//! - `rollout`: creating, scaling and updating a service.
+//! - `pulls`: 20 agents pulling the same image concurrently.
+//! - `scale`: 5,000 simulated agents with 100,000 tasks, compared with 500 agents and 10,000 tasks.
+//!
+//! Runs are interleaved and medians are reported. A missed target does not fail the run. Run all
+//! with `make bench`, or one with `cargo bench -p shoal-tests --bench cluster -- NAME`.
 
-#![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)] // a bench
+#![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)] // Benchmark code.
 
 mod concurrent_pulls;
 mod rollout;
@@ -16,9 +22,9 @@ use shoal_tests::bench_stats::{Report, wait};
 use shoal_tests::{Agent, Managers, sim};
 use swarm::Swarm;
 
-/// Of each figure; `SHOAL_BENCH_RUNS` changes it.
+/// Default number of runs per measurement. Override with `SHOAL_BENCH_RUNS`.
 const RUNS: usize = 5;
-/// A swarm takes minutes for one.
+/// Number of runs for Docker Swarm, which takes minutes per run.
 pub(crate) const PEER_RUNS: usize = 2;
 const TASKS: usize = 6;
 
@@ -55,9 +61,9 @@ fn beside_docker(runs: usize) {
         report.add(name, own, peer.as_ref().map(|_| peers), target);
     };
     if wants("leader") {
-        add("leader cut off to the next write, s", own.written, peers.written, "<= 2");
-        add("the same to all its tasks elsewhere, s", own.elsewhere, peers.elsewhere, "<= 6");
-        add("healed to its stale containers gone, s", own.gone, peers.gone, "<= 2");
+        add("leader partitioned -> next write, s", own.written, peers.written, "<= 2");
+        add("leader partitioned -> tasks rescheduled, s", own.elsewhere, peers.elsewhere, "<= 6");
+        add("partition healed -> stale containers removed, s", own.gone, peers.gone, "<= 2");
     }
     if wants("rollout") {
         rollout::measure(&mut report, &shoal, peer.as_ref());
@@ -66,7 +72,7 @@ fn beside_docker(runs: usize) {
     report.print();
 }
 
-/// All parts, or those that are named after `--`.
+/// Returns whether `part` was named after `--`, or no benchmark was named.
 fn wants(part: &str) -> bool {
     let named: Vec<String> = std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
     named.is_empty() || named.iter().any(|name| name == part)
@@ -93,22 +99,22 @@ impl Shoal {
     fn lose_leader(&self, times: &mut Times) {
         let cluster = &self.cluster;
         let mut leader = None;
-        wait("somebody leads", || {
+        wait("a leader is elected", || {
             leader = cluster.leader(&cluster.managers[0]);
             leader.is_some()
         });
         let leader = leader.unwrap();
         let other: &Agent = &cluster.managers[(leader + 1) % 3];
         let host = u8::try_from(leader).unwrap() + 1;
-        // The leader has its part of the tasks.
+        // Ensure that the leader runs some of the tasks.
         let name = format!("m{}", leader + 1);
         if !cluster.places(other).contains_key(&name) {
             other.must(&["service", "scale", "app_web=0"]);
-            wait("none run", || cluster.places(other).is_empty());
+            wait("no tasks are running", || cluster.places(other).is_empty());
             other.must(&["service", "scale", &format!("app_web={TASKS}")]);
         }
-        wait("all run", || cluster.places(other).values().sum::<usize>() == TASKS);
-        // One that was lost again and again gets none for a while.
+        wait("all tasks are running", || cluster.places(other).values().sum::<usize>() == TASKS);
+        // A flapping node receives no tasks for a while.
         let has_tasks = cluster.places(other).contains_key(&name);
         cluster.switch.plug(host, false);
         let cut = Instant::now();
@@ -116,9 +122,9 @@ impl Shoal {
             assert!(cut.elapsed() < Duration::from_secs(60));
         }
         times.written.push(cut.elapsed().as_secs_f64());
-        // The next write changes something again.
+        // Remove the label so that the next run's write is not a no-op.
         other.must(&["node", "update", "--label-rm", "key", &name]);
-        wait("its tasks run elsewhere", || {
+        wait("the old leader's tasks are rescheduled", || {
             let places = cluster.places(other);
             places.values().sum::<usize>() == TASKS && !places.contains_key(&name)
         });
@@ -128,7 +134,7 @@ impl Shoal {
         cluster.switch.plug(host, true);
         let healed = Instant::now();
         let lost = &cluster.managers[leader];
-        wait("its containers are gone", || lost.must(&["ps", "-q"]).is_empty());
+        wait("the old leader's containers are removed", || lost.must(&["ps", "-q"]).is_empty());
         if has_tasks {
             times.gone.push(healed.elapsed().as_secs_f64());
         }

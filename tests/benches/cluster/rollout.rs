@@ -1,5 +1,5 @@
-//! Services on three nodes, beside the swarm: a service of one is made, has 30 replicas, 60, all of
-//! which are replaced at once, and one again.
+//! Compares service rollouts on three nodes with Docker Swarm: create one replica, scale to 30 and
+//! 60, replace all tasks at once, and scale back to one.
 
 use std::collections::BTreeSet;
 
@@ -14,18 +14,18 @@ const FEW: usize = 30;
 const MANY: usize = 60;
 const NAME: &str = "roll";
 
-/// The same deeds for both.
+/// Service operations implemented for both Shoal and Docker Swarm.
 pub(crate) trait Rollout {
     fn create(&self);
     fn scale(&self, replicas: usize);
-    /// All tasks at once, to another variable.
+    /// Replaces all tasks at once by changing an environment variable.
     fn update(&self, number: usize);
     fn remove(&self);
-    /// Ids of the tasks that run and shall.
+    /// Returns the IDs of tasks whose current and desired states are both running.
     fn running(&self) -> BTreeSet<String>;
 
     fn until(&self, replicas: usize) {
-        wait("so many run", || self.running().len() == replicas);
+        wait("the expected number of replicas is running", || self.running().len() == replicas);
     }
 }
 
@@ -48,7 +48,7 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, peer: Option<&Swarm>) 
     let mut add = |name: &str, own, peers, target| {
         report.add(name, own, peer.map(|_| peers), target);
     };
-    add("three nodes: a service of one runs, s", own.create, peers.create, "<= 0.2 x");
+    add("three nodes: create -> 1 running, s", own.create, peers.create, "<= 0.2 x");
     add("three nodes: 1 -> 30 running, s", own.up, peers.up, "<= 0.1 x");
     add("three nodes: 60 replaced at once, s", own.update, peers.update, "<= 0.15 x");
     add("three nodes: 60 -> 1, s", own.down, peers.down, "");
@@ -68,7 +68,7 @@ fn one(cluster: &impl Rollout, run: usize, times: &mut Times) {
     let before = cluster.running();
     times.update.push(seconds(|| {
         cluster.update(run);
-        wait("all are others", || {
+        wait("all tasks are replaced", || {
             let now = cluster.running();
             now.len() == MANY && now.is_disjoint(&before)
         });
@@ -78,7 +78,7 @@ fn one(cluster: &impl Rollout, run: usize, times: &mut Times) {
         cluster.until(1);
     }));
     cluster.remove();
-    wait("none is left", || cluster.running().is_empty());
+    wait("no tasks remain", || cluster.running().is_empty());
 }
 
 impl Shoal {
@@ -115,7 +115,7 @@ impl Rollout for Shoal {
 
     fn remove(&self) {
         self.asked().must(&["service", "rm", NAME]);
-        wait("its name is free", || {
+        wait("the service is removed", || {
             self.asked().ctl(&["service", "inspect", "--format", "api", NAME]).code != 0
         });
     }
@@ -133,7 +133,7 @@ impl Rollout for Shoal {
 
 impl Rollout for Swarm {
     fn create(&self) {
-        // It stays for the next time.
+        // The network may exist from a previous run.
         let _ = self.docker(0, &["network", "create", "-d", "overlay", NAME]);
         self.must(
             0,

@@ -1,4 +1,4 @@
-//! A swarm of three managers on a switch of its own, started by hand.
+//! A three-manager Docker Swarm on its own virtual switch.
 
 use std::fs;
 use std::path::Path;
@@ -20,13 +20,13 @@ pub(crate) struct Swarm {
 }
 
 impl Swarm {
-    /// None where docker is not installed, or where a swarm of several does not come up.
+    /// Starts the swarm. Returns `None` if Docker is not installed or `SHOAL_BENCH_ALONE` is set.
     pub(crate) fn start() -> Option<Self> {
         let needed = ["/usr/sbin/dockerd", "/usr/bin/docker-registry"];
         if std::env::var_os("SHOAL_BENCH_ALONE").is_some()
             || !needed.iter().all(|path| Path::new(path).exists())
         {
-            println!("docker is not installed: no figures beside it");
+            println!("docker is not installed or is disabled; skipping the comparison");
             return None;
         }
         let dir = tempfile::Builder::new().prefix("shoal-bench-").tempdir().unwrap();
@@ -76,7 +76,7 @@ impl Swarm {
         );
         wait("docker's tasks run", || swarm.places(0).len() == TASKS);
         println!(
-            "beside docker {}",
+            "comparing with docker {}",
             swarm.must(0, &["version", "--format", "{{.Server.Version}}"]).trim()
         );
         Some(swarm)
@@ -107,7 +107,7 @@ impl Swarm {
     fn start_daemon(&mut self, number: usize) {
         let folder = self.path(&format!("d{number}"));
         fs::create_dir(&folder).unwrap();
-        // Names are refused at once, as nobody answers there.
+        // No resolver listens on loopback, so DNS lookups fail immediately.
         fs::write(format!("{folder}/resolv.conf"), "nameserver 127.0.0.1\n").unwrap();
         let script = format!(
             "mount --bind {folder}/resolv.conf /etc/resolv.conf && exec dockerd --data-root \
@@ -115,11 +115,11 @@ impl Swarm {
              {folder}/pid --insecure-registry 192.0.2.11:5999 --log-level error"
         );
         let mut command = self.hosts[number].command("unshare");
-        // Each has a name of its own.
+        // Give each daemon a distinct hostname.
         let script = format!("hostname d{number} && {script}");
         command.args(["-m", "-u", "sh", "-c", &script]);
         self.spawn(command, &format!("d{number}.log"));
-        wait("dockerd answers", || self.docker(number, &["version"]).is_some());
+        wait("dockerd responds", || self.docker(number, &["version"]).is_some());
     }
 
     pub(crate) fn docker(&self, number: usize, args: &[&str]) -> Option<String> {
@@ -137,7 +137,7 @@ impl Swarm {
         })
     }
 
-    /// The node of each running task.
+    /// Returns the node name of each running task.
     fn places(&self, asked: usize) -> Vec<String> {
         let format = "{{.Node}} {{.CurrentState}}";
         let args =
@@ -156,7 +156,7 @@ impl Swarm {
 
     pub(crate) fn lose_leader(&self, times: &mut Times) {
         let mut leader = None;
-        wait("one leads", || {
+        wait("a leader is elected", || {
             leader = self.leader(0);
             leader.is_some()
         });
@@ -165,10 +165,10 @@ impl Swarm {
         let name = format!("d{leader}");
         if !self.places(other).contains(&name) {
             self.must(other, &["service", "scale", "-d", "web=0"]);
-            wait("none run", || self.places(other).is_empty());
+            wait("no tasks are running", || self.places(other).is_empty());
             self.must(other, &["service", "scale", "-d", &format!("web={TASKS}")]);
         }
-        wait("all run", || self.places(other).len() == TASKS);
+        wait("all tasks are running", || self.places(other).len() == TASKS);
         let host = u8::try_from(leader).unwrap() + 1;
         self.switch.plug(host, false);
         let cut = Instant::now();
@@ -176,19 +176,19 @@ impl Swarm {
             assert!(cut.elapsed() < Duration::from_secs(120));
         }
         times.written.push(cut.elapsed().as_secs_f64());
-        wait("its tasks run elsewhere", || {
+        wait("the old leader's tasks are rescheduled", || {
             let places = self.places(other);
             places.len() >= TASKS && places.iter().filter(|node| **node != name).count() >= TASKS
         });
         times.elsewhere.push(cut.elapsed().as_secs_f64());
         self.switch.plug(host, true);
         let healed = Instant::now();
-        wait("its containers are gone", || {
+        wait("the old leader's containers are removed", || {
             self.docker(leader, &["ps", "-q"]).is_some_and(|text| text.is_empty())
         });
         times.gone.push(healed.elapsed().as_secs_f64());
         let _ = self.docker(other, &["node", "update", "--label-rm", "key", &name]);
-        wait("all are there", || {
+        wait("all nodes are ready", || {
             let format = "{{.Status}} {{.ManagerStatus}}";
             let text = self.docker(other, &["node", "ls", "--format", format]).unwrap_or_default();
             text.lines().filter(|line| line.starts_with("Ready")).count() == 3

@@ -1,5 +1,5 @@
-//! Builds: many small steps, all of them known, one file of many changed, and commands that take their time. Beside
-//! docker, and beside podman in a table of its own.
+//! Build benchmarks: many small steps (cold and cached), one changed file in a large context, and
+//! slow commands. Compares with Docker, and with Podman in a separate table.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -14,14 +14,14 @@ use crate::shoal::Shoal;
 
 const STEPS: usize = 20;
 const FILES: usize = 50_000;
-/// Files of a folder.
 const EACH: usize = 500;
-/// Figures of each kind at the most: a build by others can take minutes.
+/// Maximum runs per measurement, because other builders can take minutes.
 const RUNS: usize = 3;
-/// A file that was written just now is read once more by the next build. People's files are older.
+/// Time to let context files age. The next build rereads files with a very recent mtime, which real
+/// projects rarely have.
 const AGE: Duration = Duration::from_secs(3);
 
-/// Somebody who builds a folder with this `--build-arg`.
+/// A function that builds a context directory with the given `--build-arg`.
 type Builder<'a> = &'a dyn Fn(&Path, &str);
 
 pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
@@ -31,7 +31,7 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
     match docker {
         Some(docker) => {
             docker.must(&["import", &archive, "busybox"]);
-            println!("docker builds by {}", docker.builder());
+            println!("docker builder: {}", docker.builder());
             let build = |context: &Path, argument: &str| docker.build(context, argument);
             contexts.measure(report, shoal, "docker", Some(&build));
         }
@@ -45,7 +45,7 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
     report.print();
 }
 
-/// Folders to build.
+/// Build context directories.
 struct Contexts {
     small: PathBuf,
     many: PathBuf,
@@ -79,7 +79,8 @@ impl Contexts {
         Self { small, many, long }
     }
 
-    /// `name`: the peer's. What was built beside another is known by now, so it is in all arguments and contents.
+    /// Compares Shoal with the builder called `name`. Build arguments and file contents include
+    /// `name` to avoid cache hits from an earlier comparison.
     fn measure(&self, report: &mut Report, shoal: &Shoal, name: &str, peer: Option<Builder<'_>>) {
         let runs = report.runs.min(RUNS);
         let turns: Vec<String> = (0..runs).map(|turn| format!("TURN={name}-{turn}")).collect();
@@ -95,7 +96,7 @@ impl Contexts {
         let cold = turns.iter().map(|turn| both(&self.small, turn)).collect();
         add("build of 20 small steps, s", cold, "<= 0.2 x");
         let known = turns.iter().map(|turn| both(&self.small, turn)).collect();
-        add("the same once more, from the cache, s", known, "<= 0.1 x");
+        add("cached rebuild of 20 small steps, s", known, "<= 0.1 x");
 
         both(&self.many, "TURN=0");
         let changed = turns.iter().map(|turn| {

@@ -1,4 +1,4 @@
-//! Docker's side: a daemon started by hand on a host of its own, as a swarm of one node.
+//! The Docker baseline: a single-node swarm on an isolated host.
 
 use std::fs;
 use std::path::Path;
@@ -8,12 +8,12 @@ use shoal_tests::{Host, hello_tar};
 
 use shoal_tests::bench_stats::{self, wait};
 
-/// The one that belongs to the daemon: another on the path may not have its builder.
+/// The client packaged with the daemon. Another client on PATH may lack a matching builder.
 const CLIENT: &str = "/usr/bin/docker";
-/// Its own registry on loopback: a task of a swarm asks the registry for its image each time.
+/// Address of a local registry, needed because Swarm contacts the registry for every task.
 const REGISTRY: &str = "127.0.0.1:5999";
 const IMAGE: &str = "127.0.0.1:5999/hello:latest";
-// Without IPVS in the kernel only this mode works.
+// dnsrr is the only endpoint mode that works without IPVS in the kernel.
 const FILE: &str = "services:\n  web:\n    image: 127.0.0.1:5999/hello:latest\n    \
                     command: [/hello, counter]\n    deploy: {endpoint_mode: dnsrr}\n";
 
@@ -25,7 +25,7 @@ pub(crate) struct Docker {
 }
 
 impl Docker {
-    /// None where it is not installed.
+    /// Starts the daemon. Returns `None` if Docker is not installed or comparisons are disabled.
     pub(crate) fn start() -> Option<Self> {
         let needed = [CLIENT, "/usr/sbin/dockerd", "/usr/bin/docker-registry"];
         if crate::is_alone() || !needed.iter().all(|path| Path::new(path).exists()) {
@@ -68,7 +68,7 @@ impl Docker {
     }
 
     fn start_daemon(&mut self) {
-        // Names are refused at once, as nobody answers there.
+        // No resolver listens on loopback, so DNS lookups fail immediately.
         fs::write(self.path("resolv.conf"), "nameserver 127.0.0.1\n").unwrap();
         let script = format!(
             "mount --bind {0}/resolv.conf /etc/resolv.conf && exec dockerd --data-root {0}/data \
@@ -78,7 +78,7 @@ impl Docker {
         let mut command = self.host.command("unshare");
         command.args(["-m", "sh", "-c", &script]);
         self.spawn(command, "daemon.log");
-        wait("dockerd answers", || self.docker(&["version"]).is_some());
+        wait("dockerd responds", || self.docker(&["version"]).is_some());
     }
 
     fn import(&self) {
@@ -137,10 +137,10 @@ impl Docker {
     }
 
     pub(crate) fn remove(&self) {
-        // Now and then it fails for a moment after a deploy.
+        // Removal sometimes fails right after a deploy.
         wait("docker removes the stack", || self.docker(&["stack", "rm", "bench"]).is_some());
         wait("docker's stack is gone", || self.containers() == 0);
-        wait("its network is gone", || {
+        wait("the stack's network is removed", || {
             self.must(&["network", "ls", "-q", "--filter", "name=bench_"]).is_empty()
         });
     }
@@ -156,7 +156,7 @@ impl Docker {
         }
     }
 
-    /// Since version 23 the client needs a plugin for it.
+    /// Detects BuildKit support, which requires the buildx plugin since Docker 23.
     fn find_buildkit(&mut self) {
         let context = self.path("empty");
         fs::create_dir(&context).unwrap();
@@ -164,9 +164,9 @@ impl Docker {
         self.has_buildkit = self.docker(&["build", "-q", &context]).is_some();
     }
 
-    /// Who builds for it.
+    /// Returns the name of the builder in use.
     pub(crate) fn builder(&self) -> &'static str {
-        if self.has_buildkit { "BuildKit" } else { "its classic builder, for want of buildx" }
+        if self.has_buildkit { "BuildKit" } else { "classic (buildx is not installed)" }
     }
 
     pub(crate) fn build(&self, context: &Path, argument: &str) {
@@ -174,7 +174,7 @@ impl Docker {
         self.must(&["build", "-q", "--build-arg", argument, "-t", "bench", context]);
     }
 
-    /// A container for execs.
+    /// Starts the container used by the exec benchmark.
     pub(crate) fn run_in_background(&self) {
         self.must(&["run", "-d", "--name", "bench", IMAGE, "/hello", "counter"]);
     }
@@ -187,7 +187,7 @@ impl Docker {
         assert!(self.quietly(&["exec", "bench", "/hello"]) == Some(2));
     }
 
-    /// The exit code.
+    /// Runs `docker`, discards its output and returns the exit code.
     fn quietly(&self, args: &[&str]) -> Option<i32> {
         let socket = format!("unix://{}", self.path("docker.sock"));
         let mut command = Command::new(CLIENT);

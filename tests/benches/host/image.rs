@@ -1,4 +1,4 @@
-//! A large image of real files.
+//! Generates a large image from the files in /usr.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,10 +8,10 @@ use serde_json::json;
 use shoal_tests::Registry;
 
 pub(crate) const LAYERS: usize = 5;
-/// Unpacked, of one layer, and a little more.
+/// Approximate unpacked size of one layer, in bytes.
 pub(crate) const LAYER_SIZE: u64 = 200 << 20;
 
-/// Puts it into the registry, with so many layers; returns its digest and its megabytes, unpacked.
+/// Adds an image with `count` layers to the registry. Returns its digest and unpacked size in MiB.
 pub(crate) fn put(registry: &Registry, name: &str, count: usize) -> (String, u64) {
     let mut files = files(Path::new("/usr")).into_iter();
     let (mut layers, mut total) = (Vec::new(), 0);
@@ -24,7 +24,8 @@ pub(crate) fn put(registry: &Registry, name: &str, count: usize) -> (String, u64
     (digest, total >> 20)
 }
 
-/// As many of the files as make a layer.
+/// Archives files from the iterator until they fill one layer. Returns the archive path and the
+/// total file size.
 fn pack(
     files: &mut impl Iterator<Item = (PathBuf, u64)>,
     folder: &Path,
@@ -47,7 +48,7 @@ fn pack(
     (tar, size)
 }
 
-/// Regular files, in an order that is the same each time.
+/// Lists regular files recursively, in a deterministic order.
 fn files(folder: &Path) -> Vec<(PathBuf, u64)> {
     let mut found = Vec::new();
     let mut entries: Vec<_> = fs::read_dir(folder).into_iter().flatten().flatten().collect();

@@ -1,4 +1,4 @@
-//! Images beside those who do the same: pulled, pushed, unpacked, and what memory that takes.
+//! Compares image pull, push and unpack times with other tools, and measures memory use.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +11,8 @@ use crate::docker::Docker;
 use crate::image;
 use crate::shoal::Shoal;
 
-/// All of `images`, or what is named of it: `unpack`, `pull`, `push`, and `others` for pulls beside podman and skopeo.
+/// Runs all `images` benchmarks or the selected ones: `unpack`, `pull`, `push` and `others` (pulls
+/// compared with Podman and skopeo).
 pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
     let parts = ["unpack", "others", "pull", "push"];
     let [unpack, others, pull, push] =
@@ -21,10 +22,10 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
         return;
     }
     if !Registry::is_installed() {
-        return println!("docker-registry is not installed: no images are pulled");
+        return println!("docker-registry is not installed; skipping image benchmarks");
     }
     let mut registry = Registry::new();
-    // One layer is enough to unpack.
+    // The unpack benchmark needs only one layer.
     let layers = if is_pulled { image::LAYERS } else { 1 };
     let (digest, megabytes) = image::put(&registry, "large", layers);
     if unpack {
@@ -46,24 +47,24 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
         pulls(report, shoal, docker, &name, megabytes);
     }
     if push {
-        // Both have it by now, unless nothing but this is measured.
+        // The image is not present yet if the pull benchmark was skipped.
         shoal.pull(&name);
         if let Some(docker) = docker {
             docker.pull(&name);
         }
-        // What a registry has is not sent again: each push goes to one that has nothing.
+        // Each push uses a new, empty registry, because existing blobs would be skipped.
         registry.stop();
         pushes(report, shoal, docker, &name, megabytes);
     }
 }
 
-/// Seconds that something takes by itself, without writing what was done before to the disk.
+/// Times `work` in seconds, after flushing earlier writes to disk.
 fn seconds(work: impl FnOnce()) -> f64 {
     assert!(Command::new("sync").status().unwrap().success());
     bench_stats::seconds(work)
 }
 
-/// Leaves the image there.
+/// Measures pulls and leaves the image in the store.
 fn pulls(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>, image: &str, megabytes: u64) {
     let (mut own, mut peer, mut memory) = (Vec::new(), Vec::new(), Vec::new());
     for run in 0..report.runs {
@@ -80,7 +81,7 @@ fn pulls(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>, image: &st
     }
     let name = format!("pull of {megabytes} MB in {} layers from loopback, s", image::LAYERS);
     report.add(&name, own, docker.map(|_| peer), "<= 0.5 x");
-    report.add("memory that the pull takes, MB", memory, None, "<= 64 MB");
+    report.add("memory growth during pull, MB", memory, None, "<= 64 MB");
 }
 
 fn pushes(
@@ -106,7 +107,7 @@ fn pushes(
     report.add(&name, own, docker.map(|_| peer), "<= 0.5 x");
 }
 
-/// Those without a daemon: podman, and skopeo with umoci, each where it is installed.
+/// Compares pulls with the daemonless tools that are installed: Podman, and skopeo with umoci.
 fn beside_others(runs: usize, shoal: &Shoal, image: &str, megabytes: u64) {
     if crate::is_alone() {
         return;
@@ -154,7 +155,7 @@ fn beside_others(runs: usize, shoal: &Shoal, image: &str, megabytes: u64) {
     }
 }
 
-/// A layer that is checked, unpacked, kept and written to the disk, beside one that is only unpacked.
+/// Compares importing a layer (verify, extract, store and sync) with plain `tar xzf`.
 fn unpacks(runs: usize, shoal: &Shoal, layer: &Path) {
     let dir = tempfile::Builder::new().prefix("shoal-bench-").tempdir().unwrap();
     let files = dir.path().join("files");

@@ -1,8 +1,10 @@
-//! One host, beside Docker where it is installed: `containers`, `images` or a part of that (see `images`), and `builds`.
-//! Each figure is taken several times, the two in turn, and printed as a median with its ratio; nothing fails on a time.
-//! Run by `make bench`.
+//! Single-host benchmarks, compared with Docker if it is installed: `containers`, `images` (see
+//! that module for subsets) and `builds`.
+//!
+//! Runs are interleaved, and medians and ratios are reported. A missed target does not fail the
+//! run. Run with `make bench`.
 
-#![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)] // a bench
+#![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)] // Benchmark code.
 
 mod build;
 mod docker;
@@ -15,7 +17,7 @@ use docker::Docker;
 use shoal::Shoal;
 use shoal_tests::bench_stats::{Report, seconds};
 
-/// Of each figure; `SHOAL_BENCH_RUNS` changes it.
+/// Default number of runs per measurement. Override with `SHOAL_BENCH_RUNS`.
 const RUNS: usize = 5;
 const MANY: u32 = 50;
 const AT_ONCE: usize = 200;
@@ -30,8 +32,8 @@ fn main() {
     let shoal = Shoal::start();
     let docker = Docker::start();
     match &docker {
-        Some(docker) => println!("beside docker {}", docker.version()),
-        None => println!("docker is not installed: no figures beside it"),
+        Some(docker) => println!("comparing with docker {}", docker.version()),
+        None => println!("docker is not installed or is disabled; skipping the comparison"),
     }
     let mut report = Report::new(runs);
     if wants("containers") {
@@ -48,13 +50,13 @@ fn main() {
     report.print();
 }
 
-/// All parts, or those that are named after `--`.
+/// Returns whether `part` was named after `--`, or no benchmark was named.
 fn wants(part: &str) -> bool {
     let named: Vec<String> = std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
     named.is_empty() || named.iter().any(|name| name == part)
 }
 
-/// Whether nobody else is to be measured.
+/// Returns whether comparisons with other tools are disabled.
 fn is_alone() -> bool {
     std::env::var_os("SHOAL_BENCH_ALONE").is_some()
 }
@@ -87,7 +89,7 @@ fn scales(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
     let (mut peer_up, mut peer_down, mut peer_memory) = (Vec::new(), Vec::new(), Vec::new());
     let mut shims = (Vec::new(), Vec::new());
     let mut shares = (Vec::new(), Vec::new());
-    // A scale by docker takes a quarter of a minute.
+    // Limit the runs because Docker takes about 15 seconds to scale.
     for _ in 0..report.runs.min(3) {
         up.push(seconds(|| shoal.scale(MANY)));
         memory.push(shoal.rss_megabytes());
@@ -130,11 +132,11 @@ fn run_and_exec(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
         }
     }
     let beside = |figures| docker.map(|_| figures);
-    report.add("run --rm, network on, to the shell's return, ms", own, beside(peer), "<= 0.1 x");
+    report.add("run --rm with networking, end to end, ms", own, beside(peer), "<= 0.1 x");
     report.add("exec, ms", own_exec, beside(peer_exec), "");
 }
 
-/// 200 at once, on however many cores there are.
+/// Measures 200 concurrent container starts, regardless of the number of cores.
 fn many(report: &mut Report, shoal: &Shoal) {
     let (total, slowest) = shoal.start_many(AT_ONCE);
     report.add("200 containers started at once, all, s", vec![total], None, "");

@@ -1,4 +1,4 @@
-//! Podman's side: no daemon, and a store of its own.
+//! The Podman baseline, with a temporary image store.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -11,10 +11,10 @@ pub(crate) struct Podman<'a> {
 }
 
 impl<'a> Podman<'a> {
-    /// None where it is not installed.
+    /// Returns `None` if Podman is not installed or comparisons are disabled.
     pub(crate) fn new(host: &'a Host) -> Option<Self> {
         if crate::is_alone() || !Path::new("/usr/bin/podman").exists() {
-            println!("podman is not installed, or not wanted: no figures beside it");
+            println!("podman is not installed or is disabled; skipping the comparison");
             return None;
         }
         let dir = tempfile::Builder::new().prefix("shoal-bench-").tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Shoal's side: a release agent on a host of its own.
+//! The system under test: a release build of the agent on an isolated host.
 
 use std::path::Path;
 
@@ -31,7 +31,7 @@ impl Shoal {
         self.agent.must(&["stack", "rm", "bench"]);
     }
 
-    /// To all running, or all others gone.
+    /// Scales the service and waits for it to converge.
     pub(crate) fn scale(&self, replicas: u32) {
         self.agent.must(&["service", "scale", &format!("bench_web={replicas}")]);
     }
@@ -52,7 +52,7 @@ impl Shoal {
         self.agent.must(&["image", "rm", image]);
     }
 
-    /// A small system to build on; returns its archive.
+    /// Imports the busybox base image and returns the path of its archive.
     pub(crate) fn import_busybox(&self) -> String {
         self.agent.import_busybox();
         self.agent.dir().join("busybox.tar").display().to_string()
@@ -63,13 +63,13 @@ impl Shoal {
         self.agent.must(&["build", "-q", "--build-arg", argument, "-t", "bench", context]);
     }
 
-    /// A container for execs.
+    /// Starts the container used by the exec benchmark.
     pub(crate) fn run_in_background(&self) {
         self.agent.must(&["run", "-d", "--name", "bench", "shoal-hello", "/hello", "counter"]);
     }
 
     pub(crate) fn run_to_its_end(&self) {
-        // The example's program says how it is used, and ends with 2.
+        // Without arguments, the example prints its usage and exits with code 2.
         assert_eq!(self.agent.ctl(&["run", "--rm", "shoal-hello", "/hello"]).code, 2);
     }
 
@@ -77,7 +77,8 @@ impl Shoal {
         assert_eq!(self.agent.ctl(&["exec", "bench", "/hello"]).code, 2);
     }
 
-    /// Seconds until all run, and of the slowest.
+    /// Starts `count` containers concurrently. Returns the total time and the slowest start, in
+    /// seconds.
     pub(crate) fn start_many(&self, count: usize) -> (f64, f64) {
         let names: Vec<String> = (0..count).map(|number| format!("many{number}")).collect();
         for name in &names {
@@ -110,7 +111,7 @@ impl Shoal {
         bench_stats::rss_megabytes(&bench_stats::processes(&["release/agent", &self.folder()]))
     }
 
-    /// The memory that the agent takes for some work, beyond what it had before.
+    /// Returns the agent's memory growth during `work`, in megabytes.
     pub(crate) fn growth_megabytes(&self, work: impl FnOnce()) -> f64 {
         bench_stats::growth_megabytes(self.agent.pid(), work)
     }

@@ -1,7 +1,8 @@
-//! What clients notice while their node's agent is stopped, killed or upgraded, and started anew: an application in a
-//! container, which looks a service of another node up and connects to it anew for each request; one on the node, which
-//! does so by loopback; and the longest time between two answered queries of a client that asks every five milliseconds
-//! and waits 100 ms for each answer.
+//! Measures disruption while a node's agent is stopped, killed or upgraded and then restarted:
+//!
+//! - Failed requests from a container that resolves and connects to a remote service each time.
+//! - Failed requests from the node to that service over loopback.
+//! - The longest gap between DNS responses, querying every 5 ms with a 100 ms timeout.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,11 +18,11 @@ use crate::http::{self, Server};
 use crate::namespace::Namespace;
 use crate::shoal::{SERVICE, SERVICE_PORT, Shoal, TARGET, place, resolver};
 
-/// What comes late after the start is measured too.
+/// Time to keep measuring after the restart, to catch delayed effects.
 const AFTER: Duration = Duration::from_secs(1);
 const EVERY: Duration = Duration::from_millis(5);
 
-/// Asks all the time; counts what is lost.
+/// A client that sends requests continuously and counts failures.
 struct Application {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<(usize, usize)>,
@@ -50,13 +51,13 @@ impl Application {
     fn lost(self) -> f64 {
         self.stop.store(true, Ordering::Relaxed);
         let (all, lost) = self.thread.join().unwrap();
-        // On a busy machine there are fewer than it could make.
+        // The threshold is low because a busy machine sends fewer requests.
         assert!(all > 10, "only {all} requests");
         lost as f64
     }
 }
 
-/// The service is there.
+/// Runs the restart benchmarks. The service must already exist.
 pub(crate) fn measure(report: &mut Report, shoal: &mut Shoal) {
     let asks = place(&shoal.cluster.workers[0], "c").namespace;
     let node = Namespace::of_host(&shoal.cluster.workers[0].host);
@@ -69,7 +70,7 @@ pub(crate) fn measure(report: &mut Report, shoal: &mut Shoal) {
         let (mut gaps, mut by_name, mut by_loopback) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..report.runs {
             let asker = Asker::start(&asks, server, SERVICE);
-            let unknown = || io::Error::other("the name is not known");
+            let unknown = || io::Error::other("cannot resolve the service name");
             let named = Application::start(&asks, move |id| {
                 Ok((resolve(server, id, SERVICE)?.ok_or_else(unknown)?, TARGET).into())
             });
@@ -87,12 +88,12 @@ pub(crate) fn measure(report: &mut Report, shoal: &mut Shoal) {
             by_loopback.push(near.lost());
         }
         let mut add = |what: &str, figures, target| {
-            report.add(&format!("agent {deed} and started: {what}"), figures, None, target);
+            report.add(&format!("agent {deed} and restarted: {what}"), figures, None, target);
         };
-        add("requests by name that are lost", by_name, "0");
-        add("requests by loopback that are lost", by_loopback, "0");
-        add("DNS, longest without an answer, ms", gaps, "< 100");
+        add("failed requests by name", by_name, "0");
+        add("failed requests via loopback", by_loopback, "0");
+        add("longest DNS outage, ms", gaps, "< 100");
     }
     let memory = written_kilobytes(&shoal.cluster.workers[0].proxies()) / 1024.0;
-    report.add("the proxy's own memory, MB", vec![memory], None, "<= 5");
+    report.add("proxy private memory, MB", vec![memory], None, "<= 5");
 }

@@ -1,5 +1,5 @@
-//! Queries for addresses (RFC 1035): many at once, one after the other for as long as a server is
-//! away, and a server for the rest of the world.
+//! DNS helpers (RFC 1035): a load generator, a prober that measures outages, and a stub upstream
+//! resolver.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -13,33 +13,33 @@ use shoal_tests::bench_stats::percentile;
 use crate::namespace::Namespace;
 
 const PORT: u16 = 53;
-/// Of one measurement of many at once.
+/// Duration of one load measurement.
 const TIME: Duration = Duration::from_secs(1);
-/// Each has an id of its own.
+/// Maximum queries per measurement, low enough to give each a unique ID.
 pub(crate) const MOST_QUERIES: usize = 50_000;
 const OUTSTANDING: usize = 64;
-/// A query that has no answer by then has none.
+/// Time after which a query counts as lost.
 const LOST: Duration = Duration::from_secs(1);
 
-/// Of the asker that asks all the time.
+/// Interval between queries of an [`Asker`].
 const EVERY: Duration = Duration::from_millis(5);
 const TIMEOUT: Duration = Duration::from_millis(100);
 const AT_FIRST: Duration = Duration::from_secs(10);
 
 fn query(id: u16, name: &str) -> Vec<u8> {
     let mut packet = id.to_be_bytes().to_vec();
-    // Recursion is wanted; one question.
+    // Recursion desired; one question.
     packet.extend([1, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
     for label in name.split('.') {
         packet.push(u8::try_from(label.len()).unwrap());
         packet.extend(label.as_bytes());
     }
-    // The root; type A, class IN.
+    // Root label, type A, class IN.
     packet.extend([0, 0, 1, 0, 1]);
     packet
 }
 
-/// The id of a response that has an answer.
+/// Returns the ID of a successful response that contains at least one record.
 fn answered(packet: &[u8]) -> Option<u16> {
     let &[high, low, flags, code, _, _, count_high, count_low, ..] = packet else { return None };
     let has_answer = flags & 0x80 != 0 && code & 0x0f == 0 && (count_high, count_low) != (0, 0);
@@ -52,14 +52,14 @@ fn socket(server: Ipv4Addr) -> io::Result<UdpSocket> {
     Ok(socket)
 }
 
-/// What a server makes of many queries at once.
+/// Result of a DNS load measurement.
 pub(crate) struct Load {
     pub(crate) per_second: f64,
-    /// Milliseconds that 99 of 100 don't exceed.
+    /// 99th percentile latency in milliseconds.
     pub(crate) slow: f64,
 }
 
-/// One client asks for name after name, with some outstanding at any time.
+/// Sends queries from one client, keeping a fixed number in flight.
 pub(crate) fn load(from: &Namespace, server: Ipv4Addr, name: impl Fn(usize) -> String) -> Load {
     let socket = from.run(move || socket(server).unwrap());
     socket.set_read_timeout(Some(LOST)).unwrap();
@@ -86,9 +86,9 @@ pub(crate) fn load(from: &Namespace, server: Ipv4Addr, name: impl Fn(usize) -> S
             sent.iter_mut().for_each(|one| *one = None);
             continue;
         };
-        // Who says that it can't tell has lost the question.
+        // An error response counts as a lost query.
         let Some(id) = answered(&buffer[..length]) else { continue };
-        // One that was given up may still come.
+        // Ignore late responses to queries already counted as lost.
         if let Some(sent) = sent.get_mut(usize::from(id)).and_then(Option::take) {
             last = Instant::now();
             times.push((last - sent).as_secs_f64() * 1000.0);
@@ -102,18 +102,18 @@ pub(crate) fn load(from: &Namespace, server: Ipv4Addr, name: impl Fn(usize) -> S
     Load { per_second, slow: percentile(&times, 99) }
 }
 
-/// Asks all the time, each time from another port, as programs do.
+/// Sends DNS queries continuously, each from a new source port as real clients do.
 pub(crate) struct Asker {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<Duration>,
 }
 
 impl Asker {
-    /// After the first answer.
+    /// Waits for a first response, then starts probing.
     pub(crate) fn start(from: &Namespace, server: Ipv4Addr, name: &'static str) -> Self {
         let first = Instant::now();
         while !from.run(move || ask(server, 0, name).unwrap()) {
-            assert!(first.elapsed() < AT_FIRST, "{server} does not know {name}");
+            assert!(first.elapsed() < AT_FIRST, "{server} cannot resolve {name}");
             sleep(EVERY);
         }
         let stop = Arc::new(AtomicBool::new(false));
@@ -136,23 +136,23 @@ impl Asker {
         Self { stop, thread }
     }
 
-    /// The longest time between two queries that were answered.
+    /// Stops probing and returns the longest gap between two responses.
     pub(crate) fn longest(self) -> Duration {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().unwrap()
     }
 }
 
-/// Whether it is answered in time, with an address.
+/// Returns whether `name` resolves before the timeout.
 fn ask(server: Ipv4Addr, id: u16, name: &str) -> io::Result<bool> {
     Ok(resolve(server, id, name)?.is_some())
 }
 
-/// The address that a name has; none when there is no answer in time.
+/// Resolves `name`. Returns `None` if no address arrives before the timeout.
 pub(crate) fn resolve(server: Ipv4Addr, id: u16, name: &str) -> io::Result<Option<Ipv4Addr>> {
     let socket = socket(server)?;
     let deadline = Instant::now() + TIMEOUT;
-    // Refused: an earlier one's error, or nobody listens.
+    // Sending fails on a pending socket error or if the server is not listening.
     if socket.send(&query(id, name)).is_err() {
         return Ok(None);
     }
@@ -165,13 +165,13 @@ pub(crate) fn resolve(server: Ipv4Addr, id: u16, name: &str) -> io::Result<Optio
         socket.set_read_timeout(Some(left))?;
         let Ok(length) = socket.recv(&mut buffer) else { return Ok(None) };
         if answered(&buffer[..length]) == Some(id) {
-            // One record, which ends with the address.
+            // The response has one record, which ends with the address.
             return Ok(buffer[..length].last_chunk::<4>().map(|address| (*address).into()));
         }
     }
 }
 
-/// A resolver that has an address for every name, until it is dropped.
+/// A stub resolver that returns the same address for every name. Stops on drop.
 pub(crate) struct Resolver {
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
@@ -203,7 +203,7 @@ impl Drop for Resolver {
 
 fn respond(socket: &UdpSocket, query: &[u8], client: SocketAddr) {
     const HEADER: usize = 12;
-    // The question's name ends with the root; its type and class follow.
+    // The query name ends with the root label, followed by the type and class.
     let Some(name) = query.get(HEADER..).and_then(|rest| rest.iter().position(|byte| *byte == 0))
     else {
         return;
@@ -213,8 +213,8 @@ fn respond(socket: &UdpSocket, query: &[u8], client: SocketAddr) {
     // A response, with recursion; one question and one answer.
     response.extend([0x81, 0x80, 0, 1, 0, 1, 0, 0, 0, 0]);
     response.extend(question);
-    // The question's name, A, IN, for a minute, four bytes.
+    // Pointer to the query name, type A, class IN, TTL 60, data length 4.
     response.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4, 198, 51, 100, 7]);
-    // Who asked has gone.
+    // The client may already have closed its socket.
     let _ = socket.send_to(&response, client);
 }

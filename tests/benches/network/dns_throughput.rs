@@ -1,6 +1,5 @@
-//! How fast names are answered with many queries outstanding, beside dnsmasq with the same names: the
-//! cluster's own, and names of the rest of the world, each asked for once, which a resolver on another
-//! host answers at once.
+//! Benchmarks DNS under concurrent load against dnsmasq. Covers cluster names and unique external
+//! names, which are forwarded to a stub resolver on another host.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -12,7 +11,7 @@ use crate::kernel_baseline::Bare;
 use crate::namespace::Namespace;
 use crate::shoal::{NAMES, RESOLVER, Shoal, place, resolver};
 
-/// Who asks whom.
+/// A client namespace and the DNS server that it queries.
 struct Way {
     client: Namespace,
     server: Ipv4Addr,
@@ -31,7 +30,8 @@ impl Figures {
     }
 }
 
-/// `upstream`: the resolver of the agents' hosts; none where they keep that of this machine.
+/// Runs the DNS benchmarks. `upstream` is the agents' resolver, or `None` if resolv.conf could not
+/// be overridden.
 pub(crate) fn measure(
     report: &mut Report,
     shoal: &Shoal,
@@ -54,9 +54,9 @@ pub(crate) fn measure(
         dns::Asker::start(&way.client, way.server, NAMES[0]).longest();
     }
     let known = |number: usize| NAMES[number % NAMES.len()].to_owned();
-    compare(report, "own names", &own, peer.as_ref(), |_, number| known(number));
+    compare(report, "cluster names", &own, peer.as_ref(), |_, number| known(number));
     if upstream.is_none() {
-        println!("this machine's resolv.conf can't be covered: no figures of forwarded names");
+        println!("cannot override resolv.conf: skipping forwarded names");
         return;
     }
     let other =
@@ -79,7 +79,7 @@ fn compare(
         }
     }
     let mut add = |figure: &str, own, theirs| {
-        let name = format!("DNS, {what}: {figure}; beside dnsmasq");
+        let name = format!("DNS, {what}: {figure}; vs. dnsmasq");
         report.add(&name, own, peer.map(|_| theirs), "");
     };
     add("answers/s", figures.per_second, theirs.per_second);

@@ -1,6 +1,5 @@
-//! Docker's side: two daemons on a switch, started by hand, that are a swarm for the overlay's sake.
-//! Containers there are single ones, on networks of the user's: nothing here needs IPVS, which not
-//! every kernel has.
+//! Docker baseline: two daemons on a switch that form a swarm to provide an overlay network. Uses
+//! standalone containers on user-defined networks, so it works on kernels without IPVS.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -25,12 +24,12 @@ pub(crate) struct Docker {
 }
 
 impl Docker {
-    /// None where it is not installed.
+    /// Starts the daemons. Returns `None` if Docker is not installed.
     pub(crate) fn start() -> Option<Self> {
         if std::env::var_os("SHOAL_BENCH_ALONE").is_some()
             || !Path::new("/usr/sbin/dockerd").exists()
         {
-            println!("docker is not installed: no figures beside it");
+            println!("docker is not installed: skipping the comparison");
             return None;
         }
         let dir = tempfile::Builder::new().prefix("shoal-bench-").tempdir().unwrap();
@@ -46,7 +45,7 @@ impl Docker {
         }
         docker.must(0, &["network", "create", "near"]);
         let version = docker.must(0, &["version", "--format", "{{.Server.Version}}"]);
-        println!("beside docker {}", version.trim());
+        println!("comparing with docker {}", version.trim());
         Some(docker)
     }
 
@@ -57,9 +56,9 @@ impl Docker {
     fn start_daemon(&mut self, number: usize) {
         let folder = self.path(&format!("d{number}"));
         fs::create_dir(&folder).unwrap();
-        // Names are refused at once, as nobody answers there.
+        // No resolver listens on this address, so lookups fail immediately.
         fs::write(format!("{folder}/resolv.conf"), "nameserver 127.0.0.1\n").unwrap();
-        // Each has a name of its own.
+        // Give each daemon its own hostname.
         let script = format!(
             "hostname d{number} && mount --bind {folder}/resolv.conf /etc/resolv.conf && exec dockerd \
              --data-root {folder}/data --exec-root {folder}/exec --host unix://{folder}/docker.sock \
@@ -70,10 +69,10 @@ impl Docker {
         command.args(["-m", "-u", "sh", "-c", &script]).stdin(Stdio::null());
         command.stdout(log.try_clone().unwrap()).stderr(log);
         self.children.push(command.spawn().unwrap());
-        wait("dockerd answers", || self.docker(number, &["version"]).is_ok());
+        wait("dockerd responds", || self.docker(number, &["version"]).is_ok());
     }
 
-    /// What it prints, or what it complains of.
+    /// Runs a docker command. Returns stdout on success and stderr on failure.
     fn docker(&self, number: usize, args: &[&str]) -> Result<String, String> {
         let socket = format!("unix://{}", self.path(&format!("d{number}/docker.sock")));
         let mut command = Command::new("timeout");
@@ -109,7 +108,7 @@ impl Docker {
         let found = shown.trim().split_once(' ').and_then(|(pid, address)| {
             Some((pid.parse::<u64>().ok().filter(|pid| *pid > 0)?, address.parse().ok()?))
         });
-        let (pid, address) = found.ok_or_else(|| format!("{name} does not run: {shown}"))?;
+        let (pid, address) = found.ok_or_else(|| format!("{name} is not running: {shown}"))?;
         Ok(Place { namespace: Namespace::of_process(pid), address })
     }
 
@@ -117,12 +116,12 @@ impl Docker {
         self.run(0, name, "near", flags).unwrap_or_else(|complaint| panic!("{complaint}"))
     }
 
-    /// Two on a bridge of the user's. To be called once.
+    /// Starts two containers on a user-defined bridge. Call at most once.
     pub(crate) fn near(&self) -> Pair {
         Pair { from: self.must_run("near-a", &[]), to: self.must_run("near-b", &[]) }
     }
 
-    /// Two on an overlay, each on a node of its own; or why there is none. To be called once.
+    /// Starts two containers on an overlay network, one per node. Call at most once.
     pub(crate) fn far(&self) -> Result<Pair, String> {
         self.docker(0, &["swarm", "init", "--advertise-addr", self.hosts[0].address()])?;
         let token = self.docker(0, &["swarm", "join-token", "-q", "worker"])?;
@@ -135,16 +134,16 @@ impl Docker {
         if pair.is_joined() {
             Ok(pair)
         } else {
-            Err("its containers don't reach each other".into())
+            Err("the containers cannot reach each other".into())
         }
     }
 
-    /// One that publishes a port on the first node. To be called once.
+    /// Starts a container with a published port on the first node. Call at most once.
     pub(crate) fn published(&self) -> Place {
         self.must_run("published", &["--publish", &format!("{PORT}:{TARGET}")])
     }
 
-    /// The first node.
+    /// Returns the first node's namespace and address.
     pub(crate) fn node(&self) -> (Namespace, Ipv4Addr) {
         (Namespace::of_host(&self.hosts[0]), self.hosts[0].address().parse().unwrap())
     }

@@ -1,12 +1,14 @@
-//! From a task's first good health check to the moment when the last of three nodes has sent a client to it.
+//! Measures the time from a task's first successful health check until all three nodes route
+//! clients to it.
 //!
-//! It begins when the check's own command makes a folder in the container, by that folder's time; the
-//! check's exit, the agent's word to the managers and theirs to all nodes, and the change of the rules
-//! come after it. It ends with the first answer that a client outside gets from the new task by
-//! the published port of the last node. The service has a task already, and both are on one node, so that
-//! every node has the new one as one of two. Each node is asked every two milliseconds, and every second
-//! connection is the new task's: what is measured is longer than the truth by up to five
-//! milliseconds, and by a tick of the kernel's clock where file times are no finer.
+//! The start time is the mtime of a directory that the health check creates. The interval therefore
+//! includes the check's exit, the status report to the managers, distribution to all nodes and the
+//! firewall update. It ends when an external client first reaches the new task through the
+//! published port of the slowest node.
+//!
+//! The service already has a task on the same node, so every second connection goes to the new
+//! task. Each node is polled every 2 ms. The result is thus overestimated by up to 5 ms, plus one
+//! kernel tick if file timestamps are coarse.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,7 +25,7 @@ use crate::shoal::{SERVICE, SERVICE_PORT, Shoal, TARGET, healthy_mark, let_be_he
 const EVERY: Duration = Duration::from_millis(2);
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// The service's tasks, and what answers in each.
+/// The service's tasks and the HTTP server in each task.
 pub(crate) struct Tasks<'a> {
     shoal: &'a Shoal,
     servers: BTreeMap<String, Server>,
@@ -31,7 +33,7 @@ pub(crate) struct Tasks<'a> {
 }
 
 impl<'a> Tasks<'a> {
-    /// One, which every node leads to.
+    /// Creates the service and waits until every node routes to its first task.
     pub(crate) fn start(shoal: &'a Shoal) -> Self {
         shoal.create_service();
         let mut tasks = Self { shoal, servers: BTreeMap::new(), number: 0 };
@@ -39,11 +41,11 @@ impl<'a> Tasks<'a> {
         tasks
     }
 
-    /// Waits for a container that was not there before, and lets it answer with the next number;
-    /// returns its process.
+    /// Waits for a new container and starts a server with the next number in it. Returns the
+    /// container's PID.
     fn take_next(&mut self) -> u64 {
         let mut found = None;
-        wait("another container runs", || {
+        wait("a new container is running", || {
             let all = self.shoal.service_containers().into_iter();
             let mut new = all.filter(|id| !self.servers.contains_key(id));
             found = new.next().and_then(|id| Some((self.shoal.service_pid(&id)?, id)));
@@ -61,7 +63,7 @@ impl<'a> Tasks<'a> {
         nodes.map(|address| SocketAddr::from((address, SERVICE_PORT))).collect()
     }
 
-    /// Lets the next one be healthy; returns how long it takes the last node to lead to it.
+    /// Marks the next task healthy and returns the time until every node routes to it.
     fn let_next_in(&mut self) -> Duration {
         let pid = self.take_next();
         let (client, number) = (self.shoal.client(), self.number);
@@ -94,16 +96,16 @@ impl<'a> Tasks<'a> {
     }
 }
 
-/// When that one answered at a port.
+/// Polls `port` until server `number` responds, and returns the time of that response.
 fn until_answered(port: SocketAddr, number: u32) -> SystemTime {
     let begin = Instant::now();
     loop {
         let asked = Instant::now();
-        // Nothing answers before there is a first task.
+        // Requests fail until the first task is up.
         if http::get(port).is_ok_and(|found| found == number) {
             return SystemTime::now();
         }
-        assert!(begin.elapsed() < DEADLINE, "{port} never leads to the new task");
+        assert!(begin.elapsed() < DEADLINE, "{port} never routed to the new task");
         sleep(EVERY.saturating_sub(asked.elapsed()));
     }
 }
@@ -114,5 +116,5 @@ pub(crate) fn measure(report: &mut Report, tasks: &mut Tasks<'_>) {
         times.push(tasks.add_one().as_secs_f64() * 1000.0);
         tasks.remove_one();
     }
-    report.add("a task is healthy until all of three nodes lead to it, ms", times, None, "<= 50");
+    report.add("task healthy to load-balanced on all three nodes, ms", times, None, "<= 50");
 }

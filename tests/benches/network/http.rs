@@ -1,4 +1,5 @@
-//! As much HTTP/1.0 as loads need: each answer is a number, so that who answered can be told.
+//! Minimal HTTP/1.0 client and server for load generation. Each response contains a number that
+//! identifies the server.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -8,11 +9,12 @@ use std::time::{Duration, Instant};
 
 use crate::namespace::Namespace;
 
-/// Clients at once, and threads that answer.
+/// Number of concurrent clients, and of server threads.
 const AT_ONCE: usize = 8;
-/// Of one measurement.
+/// Duration of one measurement.
 const TIME: Duration = Duration::from_secs(1);
-/// Of one client: all of them leave addresses and tracked connections for the next measurement.
+/// Maximum requests per client. Each leaves socket and conntrack state that affects the next
+/// measurement.
 const MOST_REQUESTS: usize = 1_000;
 const PATIENCE: Duration = Duration::from_secs(5);
 
@@ -21,9 +23,9 @@ const KEPT: &str = "GET / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n";
 const HEAD: &str = "HTTP/1.0 200 OK\r\nContent-Length: 4\r\n\r\n";
 const DIGITS: usize = 4;
 
-/// Answers with its number until it is dropped.
+/// An HTTP server that responds with its number. Stops on drop.
 pub(crate) struct Server {
-    /// The listening socket, once more.
+    /// Handle to the listening socket, used to shut it down.
     listener: TcpStream,
     threads: Vec<JoinHandle<()>>,
 }
@@ -37,7 +39,7 @@ impl Server {
             let (listener, response) = (listener.try_clone().unwrap(), response.clone());
             std::thread::spawn(move || {
                 while let Ok((stream, _)) = listener.accept() {
-                    // A client that went away is not this end's business.
+                    // Ignore client disconnects.
                     let _ = answer(stream, &response);
                 }
             })
@@ -49,7 +51,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It listens no more, which on Linux wakes all that wait for a connection.
+        // On Linux, shutting down a listener wakes all threads blocked in accept.
         let _ = self.listener.shutdown(Shutdown::Both);
         for thread in self.threads.drain(..) {
             let _ = thread.join();
@@ -87,7 +89,7 @@ fn connect(to: SocketAddr) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// The number that the answer is.
+/// Sends a request and returns the server number from the response.
 fn ask(stream: &mut TcpStream, request: &str) -> io::Result<u32> {
     let mut response = [0; HEAD.len() + DIGITS];
     stream.write_all(request.as_bytes())?;
@@ -96,40 +98,41 @@ fn ask(stream: &mut TcpStream, request: &str) -> io::Result<u32> {
     number.parse().map_err(io::Error::other)
 }
 
-/// Who answers there; called in the client's namespace.
+/// Returns the number of the server that responds at `to`. Must be called in the client's
+/// namespace.
 pub(crate) fn get(to: SocketAddr) -> io::Result<u32> {
     ask(&mut connect(to)?, CLOSED)
 }
 
-/// Requests per second of all clients together.
+/// Measures the combined requests per second of all clients.
 pub(crate) fn rate(from: &Namespace, to: SocketAddr, keep_alive: bool) -> f64 {
     let begin = Instant::now();
     let client = move || if keep_alive { kept(to, begin) } else { each(to, begin) };
     let clients: Vec<_> = (0..AT_ONCE).map(|_| from.spawn(client)).collect();
     let answered: usize =
-        clients.into_iter().map(|client| client.join().unwrap().expect("it answers")).sum();
+        clients.into_iter().map(|client| client.join().unwrap().expect("server should respond")).sum();
     answered as f64 / begin.elapsed().as_secs_f64()
 }
 
-/// A connection for each request, which the other end closes.
+/// Sends each request on a new connection, which the server closes.
 fn each(to: SocketAddr, begin: Instant) -> io::Result<usize> {
     let mut answered = 0;
     while begin.elapsed() < TIME && answered < MOST_REQUESTS {
         let mut stream = connect(to)?;
         ask(&mut stream, CLOSED)?;
         if stream.read(&mut [0])? != 0 {
-            return Err(io::Error::other("more than was to come"));
+            return Err(io::Error::other("unexpected data after the response"));
         }
         answered += 1;
     }
     Ok(answered)
 }
 
-/// One connection for all.
+/// Sends all requests on one keep-alive connection.
 fn kept(to: SocketAddr, begin: Instant) -> io::Result<usize> {
     let mut stream = connect(to)?;
     let mut answered = 0;
-    // They are cheap, and leave nothing behind.
+    // Allow more requests, since they leave no connection state behind.
     while begin.elapsed() < TIME && answered < 50 * MOST_REQUESTS {
         ask(&mut stream, KEPT)?;
         answered += 1;

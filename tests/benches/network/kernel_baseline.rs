@@ -1,6 +1,6 @@
-//! What the kernel does without any of Shoal: namespaces that a host's own namespace routes between, over
-//! veth pairs, as containers are; and over a plain VXLAN device to another such host on a switch. No
-//! rules, no connection tracking, the same MTU as Shoal's.
+//! Kernel baseline without Shoal. Each host routes between namespaces over veth pairs, and the
+//! hosts are connected by a plain VXLAN device. Uses Shoal's MTU, with no firewall rules or
+//! connection tracking.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -11,7 +11,7 @@ use shoal_tests::{Host, Switch};
 
 use crate::namespace::{Namespace, Pair, Place};
 
-/// What is left of a host's when VXLAN has taken its part.
+/// Host MTU minus the VXLAN overhead.
 const MTU: &str = "1450";
 const DNSMASQ: &str = "/usr/sbin/dnsmasq";
 
@@ -34,7 +34,7 @@ impl Bare {
         bare
     }
 
-    /// The same with connections tracked, which is the least that every address of a service and every NAT needs.
+    /// Starts the baseline with connection tracking, the minimum required for VIPs and NAT.
     pub(crate) fn tracked() -> Self {
         let bare = Self::start();
         let rule = "table ip tracked { chain forward { type filter hook forward priority 0; ct state established accept; }; }";
@@ -42,7 +42,7 @@ impl Bare {
         bare
     }
 
-    /// A namespace behind a host, 10.77.NUMBER.2; the host is its gateway, 10.77.NUMBER.1.
+    /// Adds a namespace with address 10.77.NUMBER.2. The host is its gateway at 10.77.NUMBER.1.
     fn add(&mut self, host: usize, name: &str, number: u8) {
         let full =
             format!("{}-bare-{name}", self.hosts[host].namespace().file_name().unwrap().display());
@@ -60,7 +60,7 @@ impl Bare {
         must(self.hosts[host].command("sh").args(["-c", &script]));
     }
 
-    /// A host's VXLAN device to the other, with the routes there.
+    /// Creates a VXLAN device from `host` to `other` and routes `subnets` through it.
     fn join(&self, host: usize, other: usize, subnets: &[&str]) {
         let (own, theirs) = (self.hosts[host].address(), self.hosts[other].address());
         let mut script = format!(
@@ -82,7 +82,7 @@ impl Bare {
         }
     }
 
-    /// Both behind one host.
+    /// Returns two endpoints on the same host.
     pub(crate) fn near(&self) -> Pair {
         Pair { from: self.place(1), to: self.place(2) }
     }
@@ -91,8 +91,9 @@ impl Bare {
         Pair { from: self.place(1), to: self.place(3) }
     }
 
-    /// Dnsmasq on the first host, with these names and that resolver for others; none where it is not
-    /// installed. It is asked at the gateway of [`Self::near`], as Shoal is.
+    /// Starts dnsmasq on the first host, serving `names` and forwarding other queries to
+    /// `upstream`. Like Shoal, it listens on the gateway address of [`Self::near`]. Returns `None`
+    /// if dnsmasq is not installed.
     pub(crate) fn dnsmasq(
         &self,
         scratch: &Path,
@@ -100,7 +101,7 @@ impl Bare {
         upstream: &str,
     ) -> Option<Dnsmasq> {
         if std::env::var_os("SHOAL_BENCH_ALONE").is_some() || !Path::new(DNSMASQ).exists() {
-            println!("dnsmasq is not installed: no figures of DNS beside it");
+            println!("dnsmasq is not installed: skipping the DNS comparison");
             return None;
         }
         let hosts = scratch.join("hosts");
@@ -127,7 +128,7 @@ impl Drop for Bare {
     }
 }
 
-/// Ends when dropped.
+/// A dnsmasq process that is killed on drop.
 pub(crate) struct Dnsmasq {
     child: Child,
     pub(crate) address: Ipv4Addr,

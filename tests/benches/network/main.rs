@@ -1,10 +1,11 @@
-//! The network: what containers carry to each other on one host and across two, published ports, how
-//! soon all nodes lead to a task that is healthy, names, and names while an agent starts anew. Beside
-//! bare namespaces, Docker and dnsmasq, each where it is installed; they take turns, medians are
-//! printed, nothing fails on a time. Run by `make bench`; `cargo bench -p shoal-tests --bench network --
-//! traffic|published|balance|names|restart` runs a part.
+//! Network benchmarks: container traffic on one host and across two, published ports, load balancer
+//! convergence, DNS, and availability during an agent restart.
+//!
+//! Runs alternate with bare namespaces, and with Docker and dnsmasq if installed. Medians are
+//! printed; slow results do not fail the run. Run everything with `make bench`, or one part with
+//! `cargo bench -p shoal-tests --bench network -- traffic|published|balance|names|restart`.
 
-#![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)] // a bench
+#![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)] // benchmark
 
 mod agent_restart;
 mod dns;
@@ -30,9 +31,9 @@ use nix::sched::{CloneFlags, unshare};
 use shoal::Shoal;
 use shoal_tests::bench_stats::Report;
 
-/// Of each figure; `SHOAL_BENCH_RUNS` changes it.
+/// Runs per measurement. Override with `SHOAL_BENCH_RUNS`.
 const RUNS: usize = 5;
-/// What the agents forward names to: host [`shoal::RESOLVER`] of their switch.
+/// Upstream DNS server for the agents: host [`shoal::RESOLVER`] on their switch.
 const UPSTREAM: &str = "192.0.2.18";
 
 fn main() {
@@ -41,7 +42,7 @@ fn main() {
     }
     let runs = std::env::var("SHOAL_BENCH_RUNS").ok().and_then(|text| text.parse().ok());
     let scratch = tempfile::Builder::new().prefix("shoal-bench-").tempdir().unwrap();
-    // Before there are threads and agents: all of them are to see it.
+    // Must happen before threads and agents start, so that they inherit the mount.
     let upstream = cover_resolv_conf(scratch.path());
     let mut report = Report::beside(runs.unwrap_or(RUNS), "peer");
     let mut shoal = Shoal::start();
@@ -54,7 +55,7 @@ fn main() {
     if wants("published") {
         published_ports::measure(&mut report, &shoal, docker.as_ref());
     }
-    // Its daemons are not to be in the way of what they are no peer of.
+    // Stop Docker so that it cannot disturb the remaining benchmarks.
     drop(docker);
     if wants("names") {
         dns_throughput::measure(&mut report, &shoal, &bare, scratch.path(), upstream);
@@ -71,14 +72,14 @@ fn main() {
     report.print();
 }
 
-/// All parts, or those that are named after `--`.
+/// Returns whether `part` is named on the command line, or no part is named.
 fn wants(part: &str) -> bool {
     let named: Vec<String> = std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
     named.is_empty() || named.iter().any(|name| name == part)
 }
 
-/// Gives this program, and all that it starts, a resolver of its own: mounted over the machine's, in a
-/// mount namespace that ends with them. None where that can't be.
+/// Overrides /etc/resolv.conf for this process and its children in a private mount namespace.
+/// Returns the resolver address, or `None` on failure.
 fn cover_resolv_conf(scratch: &Path) -> Option<&'static str> {
     let file = scratch.join("resolv.conf");
     fs::write(&file, format!("nameserver {UPSTREAM}\n")).unwrap();

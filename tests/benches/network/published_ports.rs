@@ -1,5 +1,5 @@
-//! A published port, asked from outside, where the firewall's rules lead on, and on the node's
-//! loopback, where a proxy does: the agent, or Docker's own.
+//! Benchmarks a published port from an external client (DNAT) and over the node's loopback
+//! interface (Shoal's or Docker's userland proxy).
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -10,7 +10,7 @@ use crate::http::{self, Server};
 use crate::namespace::Namespace;
 use crate::shoal::{PORT, Shoal, TARGET, place};
 
-/// One way to a port.
+/// A client namespace and the address that it connects to.
 struct Way {
     client: Namespace,
     to: SocketAddr,
@@ -23,14 +23,14 @@ impl Way {
 
     fn until_open(&self) {
         let to = self.to;
-        wait("the port answers", || self.client.run(move || http::get(to).is_ok()));
+        wait("the published port responds", || self.client.run(move || http::get(to).is_ok()));
     }
 }
 
 pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
     let own = place(shoal.manager(), "published");
     let theirs = docker.map(Docker::published);
-    // Until the end of this.
+    // Keep the servers running until this function returns.
     let _servers: Vec<Server> = [Some(&own), theirs.as_ref()]
         .into_iter()
         .flatten()
@@ -43,11 +43,11 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
     let docker_loopback = docker.map(|docker| Way::new(docker.node().0, Ipv4Addr::LOCALHOST));
     for (name, own, theirs) in [
         ("from outside", &outside, docker_outside.as_ref()),
-        ("by loopback", &loopback, docker_loopback.as_ref()),
+        ("via loopback", &loopback, docker_loopback.as_ref()),
     ] {
         own.until_open();
         theirs.into_iter().for_each(Way::until_open);
-        for (kind, keep_alive) in [("a connection each", false), ("connections kept", true)] {
+        for (kind, keep_alive) in [("connection per request", false), ("keep-alive", true)] {
             let (mut figures, mut peers) = (Vec::new(), Vec::new());
             for _ in 0..report.runs {
                 figures.push(http::rate(&own.client, own.to, keep_alive));
@@ -55,7 +55,7 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
                     peers.push(http::rate(&theirs.client, theirs.to, keep_alive));
                 }
             }
-            let name = format!("published port {name}: requests/s, {kind}; beside docker");
+            let name = format!("published port {name}: requests/s, {kind}; vs. docker");
             report.add(&name, figures, theirs.map(|_| peers), "");
         }
     }

@@ -1,6 +1,6 @@
-//! Shoal's side: a manager and two workers on a switch, a client outside, single containers on one
-//! network, and a service whose tasks are all on the last worker. The containers run nothing that
-//! matters: loads enter their namespaces.
+//! Shoal setup for the benchmarks: a manager and two workers on a switch, an external client,
+//! standalone containers on one network, and a service pinned to the last worker. The containers
+//! only sleep; load threads enter their namespaces.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,17 +12,17 @@ use shoal_tests::{Agent, Host, Managers};
 use crate::namespace::{Namespace, Pair, Place};
 
 const NETWORK: &str = "app";
-/// A single container's on the manager.
+/// Port published by a standalone container on the manager.
 pub(crate) const PORT: u16 = 8080;
 pub(crate) const SERVICE: &str = "web";
-/// The service's on each node.
+/// Port published by the service on every node.
 pub(crate) const SERVICE_PORT: u16 = 8081;
-/// What all of them listen on.
+/// Container port that all servers listen on.
 pub(crate) const TARGET: u16 = 80;
-/// Names that each container finds.
+/// Container names that every container can resolve.
 pub(crate) const NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// Where the client outside and the resolver for the rest of the world are plugged in.
+/// Host number of the external client on the switch.
 const CLIENT: u8 = 9;
 pub(crate) const RESOLVER: u8 = 8;
 
@@ -48,7 +48,7 @@ impl Shoal {
         &self.cluster.managers[0]
     }
 
-    /// Every node's address.
+    /// Returns the addresses of all nodes.
     pub(crate) fn nodes(&self) -> Vec<Ipv4Addr> {
         let agents = self.cluster.managers.iter().chain(&self.cluster.workers);
         agents.map(|agent| agent.host.address().parse().unwrap()).collect()
@@ -58,17 +58,17 @@ impl Shoal {
         Namespace::of_host(&self.client)
     }
 
-    /// Both on the manager.
+    /// Returns two containers on the manager.
     pub(crate) fn near(&self) -> Pair {
         Pair { from: place(self.manager(), "a"), to: place(self.manager(), "b") }
     }
 
-    /// One on the manager and one on a worker.
+    /// Returns a container on the manager and a container on a worker.
     pub(crate) fn far(&self) -> Pair {
         Pair { from: place(self.manager(), "a"), to: place(&self.cluster.workers[0], "c") }
     }
 
-    /// The service, with one task that is healthy once [`Self::let_be_healthy`] says so.
+    /// Creates the service with one task, which becomes healthy after [`let_be_healthy`] is called.
     pub(crate) fn create_service(&self) {
         self.manager().must(&["node", "update", "--label-add", "web=yes", "w2"]);
         let publish = format!("{SERVICE_PORT}:{TARGET}");
@@ -100,24 +100,24 @@ impl Shoal {
         ]);
     }
 
-    /// Containers on the node where the service's are, which has no others.
+    /// Returns the service's container IDs. Its node runs no other containers.
     pub(crate) fn service_containers(&self) -> BTreeSet<String> {
         let listed = self.cluster.workers[1].must(&["ps", "-q", "--no-trunc"]);
         listed.lines().map(str::to_owned).collect()
     }
 
-    /// The process of one of them; none while it has none.
+    /// Returns the PID of a service container, or `None` if it is not running.
     pub(crate) fn service_pid(&self, container: &str) -> Option<u64> {
         pid(&self.cluster.workers[1], container)
     }
 }
 
-/// From now on the container's check succeeds, and marks when it first did.
+/// Lets the container's health check succeed. The check records the time of its first success.
 pub(crate) fn let_be_healthy(pid: u64) {
     fs::write(format!("/proc/{pid}/root/go"), "").unwrap();
 }
 
-/// Where the container's check leaves its mark.
+/// Returns the path of the directory that the first successful health check creates.
 pub(crate) fn healthy_mark(pid: u64) -> String {
     format!("/proc/{pid}/root/healthy")
 }
@@ -136,27 +136,27 @@ fn pid(agent: &Agent, container: &str) -> Option<u64> {
     inspect(agent, container)[0]["summary"]["state"]["pid"].as_u64().filter(|pid| *pid > 0)
 }
 
-/// A container that runs.
+/// Returns the namespace and address of a running container.
 pub(crate) fn place(agent: &Agent, container: &str) -> Place {
-    let pid = pid(agent, container).expect("it runs");
+    let pid = pid(agent, container).expect("container should be running");
     let shown = inspect(agent, container);
     let address = shown[0]["networks"][0]["address"].as_str().unwrap();
     let address = address.split('/').next().unwrap().parse().unwrap();
     Place { namespace: Namespace::of_process(pid), address }
 }
 
-/// The server that a container asks for names.
+/// Returns the DNS server from the container's resolv.conf.
 pub(crate) fn resolver(agent: &Agent, container: &str) -> Ipv4Addr {
-    let pid = pid(agent, container).expect("it runs");
+    let pid = pid(agent, container).expect("container should be running");
     let text = fs::read_to_string(format!("/proc/{pid}/root/etc/resolv.conf")).unwrap();
     let mut servers = text.lines().filter_map(|line| line.strip_prefix("nameserver "));
-    servers.next().expect("it has a server").trim().parse().unwrap()
+    servers.next().expect("resolv.conf should list a nameserver").trim().parse().unwrap()
 }
 
 impl Drop for Shoal {
     fn drop(&mut self) {
         let _ = self.manager().ctl(&["service", "rm", SERVICE]);
-        // While the managers are there to give the addresses back to.
+        // Remove the containers while the managers are still up to release their addresses.
         for name in NAMES.iter().chain(&["published"]) {
             for agent in self.cluster.managers.iter().chain(&self.cluster.workers) {
                 let _ = agent.ctl(&["rm", "-f", name]);

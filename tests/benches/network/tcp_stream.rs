@@ -1,4 +1,4 @@
-//! What one TCP connection carries, and how long a byte takes there and back.
+//! Measures the throughput and round-trip time of one TCP connection.
 
 use std::io::{Read, Write};
 use std::thread;
@@ -8,15 +8,15 @@ use shoal_tests::bench_stats::percentile;
 
 use crate::namespace::Pair;
 
-/// Of one measurement.
+/// Duration of one measurement.
 const TIME: Duration = Duration::from_secs(1);
 const MOST_BYTES: u64 = 16 << 30;
 const MOST_ROUNDS: usize = 50_000;
-/// Of one write, or of room for one read.
+/// Read and write buffer size in bytes.
 const CHUNK: usize = 128 << 10;
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Gigabits per second that arrive.
+/// Measures throughput at the receiver in Gbit/s.
 pub(crate) fn throughput(pair: &Pair) -> f64 {
     let (mut near, mut far) = pair.connect();
     near.set_write_timeout(Some(PATIENCE)).unwrap();
@@ -42,7 +42,8 @@ pub(crate) fn throughput(pair: &Pair) -> f64 {
     receiver.join().unwrap() * 8.0 / 1e9
 }
 
-/// Microseconds of one byte and its answer: the median, and what 99 of 100 don't exceed.
+/// Measures the round-trip time of one byte. Returns the median and 99th percentile in
+/// microseconds.
 pub(crate) fn round_trip(pair: &Pair) -> (f64, f64) {
     let (mut near, mut far) = pair.connect();
     for end in [&near, &far] {

@@ -1,4 +1,4 @@
-//! What containers carry to each other, on one host and across two.
+//! Benchmarks container-to-container traffic on one host and across two hosts.
 
 use shoal_tests::bench_stats::Report;
 
@@ -13,7 +13,7 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, bare: &Bare, docker: O
     let docker_near = docker.map(Docker::near);
     compare(report, "one host", &shoal.near(), [bare.near(), tracked.near()], docker_near);
     let docker_far = docker.and_then(|docker| {
-        docker.far().inspect_err(|reason| println!("docker's overlay is left out: {reason}")).ok()
+        docker.far().inspect_err(|reason| println!("skipping docker's overlay: {reason}")).ok()
     });
     compare(report, "two hosts", &shoal.far(), [bare.far(), tracked.far()], docker_far);
 }
@@ -41,10 +41,10 @@ fn compare(
     [bare, tracked]: [Pair; 2],
     docker: Option<Pair>,
 ) {
-    assert!(shoal.is_joined() && bare.is_joined(), "they don't reach each other: {place}");
+    assert!(shoal.is_joined() && bare.is_joined(), "endpoints cannot reach each other: {place}");
     let peers: Vec<(&str, Pair)> = [
         Some(("bare", bare)),
-        Some(("bare, tracked", tracked)),
+        Some(("bare with conntrack", tracked)),
         docker.map(|pair| ("docker", pair)),
     ]
     .into_iter()
@@ -60,10 +60,10 @@ fn compare(
     }
     for ((peer, _), figures) in peers.iter().zip(theirs) {
         let mut add = |what: &str, own: &[f64], theirs| {
-            report.add(&format!("{place}: {what}; beside {peer}"), own.to_vec(), Some(theirs), "");
+            report.add(&format!("{place}: {what}; vs. {peer}"), own.to_vec(), Some(theirs), "");
         };
         add("TCP, Gbit/s", &own.throughput, figures.throughput);
-        add("TCP there and back, us", &own.median, figures.median);
-        add("TCP there and back, p99, us", &own.slow, figures.slow);
+        add("TCP round trip, us", &own.median, figures.median);
+        add("TCP round trip, p99, us", &own.slow, figures.slow);
     }
 }

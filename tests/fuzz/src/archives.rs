@@ -1,4 +1,4 @@
-//! Tar archives that are made to break what unpacks them: layers, and copies into and out of containers.
+//! Generates malicious tar archives for fuzzing layer extraction and container copies.
 
 #![allow(clippy::unwrap_used, clippy::missing_panics_doc)]
 
@@ -9,8 +9,8 @@ use std::process::Command;
 
 use crate::{Random, Target, Test};
 
-/// What an entry may make a reader hold: a megabyte of headers or of a sparse file's map, which take
-/// up to sixteen times as much as numbers.
+/// Memory limit in bytes for an archive reader. An entry may have 1 MB of headers or sparse map,
+/// which can grow sixteenfold when parsed.
 pub const MEMORY: usize = 24 << 20;
 
 const WORDS: &[&[u8]] = &[
@@ -55,7 +55,7 @@ const RECORDS: &[(&str, &[u8])] = &[
     ("GNU.sparse.numbytes", b"3"),
 ];
 
-/// One entry after another, whatever they come to together.
+/// Generates a sequence of random tar entries, which need not form a valid archive.
 pub fn archive(random: &mut Random) -> Vec<u8> {
     let mut bytes = Vec::new();
     for _ in 0..=random.below(8) {
@@ -90,7 +90,7 @@ fn record(random: &mut Random) -> Vec<u8> {
     [(body.len() + digits).to_string().as_bytes(), &body].concat()
 }
 
-/// Gives everything that looks like a header the right checksum.
+/// Fixes the checksum of every block that looks like a tar header.
 fn mend(bytes: &mut [u8]) {
     for block in bytes.as_chunks_mut::<512>().0 {
         if block[257..262] == *b"ustar" {
@@ -102,18 +102,19 @@ fn mend(bytes: &mut [u8]) {
     }
 }
 
-/// Unpacks into a folder that has something beside it, which must be there afterwards as it was.
+/// Runs `unpack` on a temporary directory and asserts that nothing next to it was created, modified
+/// or hard-linked.
 pub fn beside_a_victim<T>(unpack: impl FnOnce(&Path) -> T) -> T {
-    // In memory: what a disk takes its time for is not what is measured.
+    // Use tmpfs so that disk latency does not count against the time limit.
     let folder = tempfile::tempdir_in("/dev/shm").unwrap();
     let (layer, victim) = (folder.path().join("layer"), folder.path().join("victim"));
     fs::create_dir(&layer).unwrap();
     fs::write(&victim, "untouched").unwrap();
     let result = unpack(&layer);
-    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2, "something was made outside");
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2, "a file was created outside the destination");
     assert_eq!(fs::read(&victim).unwrap(), b"untouched");
-    assert_eq!(fs::metadata(&victim).unwrap().nlink(), 1, "the file outside was linked");
-    // It may be deeper than the folder's own end could cope with.
+    assert_eq!(fs::metadata(&victim).unwrap().nlink(), 1, "a file outside the destination was hard-linked");
+    // The tree may be too deep for the `TempDir` destructor to remove.
     if !is_shallow(&layer, 50) {
         assert!(Command::new("rm").arg("-rf").arg(&layer).status().unwrap().success());
     }
@@ -127,7 +128,7 @@ fn is_shallow(folder: &Path, levels: usize) -> bool {
     levels > 0 && fs::read_dir(folder).is_ok_and(|entries| entries.flatten().all(is_fine))
 }
 
-/// For a reader of plain archives.
+/// Returns the fuzz target for a reader of uncompressed tar archives.
 #[must_use]
 pub fn target(test: Test) -> Target {
     Target {

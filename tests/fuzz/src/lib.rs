@@ -1,15 +1,15 @@
-//! Finds inputs that break a reader of foreign bytes: a panic, a hang, or more memory than it may
-//! take. For tests alone, on a stable toolchain.
+//! A test-only fuzzer for stable Rust. Finds inputs that make a parser panic, hang or exceed its
+//! memory limit.
 //!
-//! A target is an ordinary test that calls [`fuzz`]. `cargo test` tries it for a second, with the same
-//! inputs each time; `make fuzz` for as long as one likes, with new ones. What breaks it is kept in
-//! `target/fuzz/NAME/`, and tried first from then on until it passes.
+//! A target is an ordinary test that calls [`fuzz`]. `cargo test` runs it for one second with a
+//! fixed seed, and `make fuzz` runs it longer with new seeds. Failing inputs are saved in
+//! `target/fuzz/NAME/` and replayed first until they pass.
 //!
-//! What is served to others is called with [`storm`]: every call of every service, by everyone.
+//! [`storm`] fuzzes gRPC APIs by calling every RPC as every kind of client.
 //!
-//! - `SHOAL_FUZZ_SECONDS`: how long each target is tried
-//! - `SHOAL_FUZZ_SEED`: a number that tells one run from another
-//! - `SHOAL_FUZZ_INPUT`: a file to try alone
+//! - `SHOAL_FUZZ_SECONDS`: how long to run each target
+//! - `SHOAL_FUZZ_SEED`: random seed
+//! - `SHOAL_FUZZ_INPUT`: a single input file to replay
 
 #![allow(clippy::print_stderr, clippy::panic)]
 
@@ -30,45 +30,45 @@ pub use random_message::{Call, Schema, Words};
 pub use rpc_calls::{BETWEEN_NODES, Caller, FOR_PEOPLE, probe, storm};
 pub use subprocess::{Test, alone, limited};
 
-/// Inputs that have shown something new and are built upon; further ones replace them.
+/// Maximum number of inputs kept for mutation. Further inputs replace random entries.
 const MOST: usize = 2000;
 
-/// What is tried.
+/// Configuration of a fuzz target.
 pub struct Target {
-    /// The test that calls.
+    /// The calling test.
     pub test: Test,
-    /// A folder of inputs to begin with, below the crate's.
+    /// Directory of seed inputs.
     pub corpus: PathBuf,
-    /// Bytes that one input may make it take.
+    /// Memory limit per input in bytes.
     pub memory: usize,
-    /// Pieces that inputs are made of.
+    /// Dictionary of tokens used in mutations.
     pub words: &'static [&'static [u8]],
-    /// Where the format has blocks, their length; else 1.
+    /// Block size of the format in bytes, or 1 if it has no blocks.
     pub block: usize,
-    /// An input from nothing, if the corpus is not enough to begin with.
+    /// Generates a new input to supplement the corpus.
     pub make: fn(&mut Random) -> Vec<u8>,
-    /// Sets right what the format checks first, such as checksums.
+    /// Repairs fields such as checksums so that an input passes early validation.
     pub mend: fn(&mut [u8]),
 }
 
-/// Tries a reader on the corpus, on what broke it before, and on inputs made of both. It returns what
-/// it made of an input in words: an input with a new answer is built upon.
+/// Runs `reader` on earlier failures, the corpus, and generated or mutated inputs. `reader` returns
+/// a description of its result, and inputs that produce a new result are kept for further mutation.
 ///
 /// # Panics
 ///
-/// When an input breaks it.
+/// Panics if an input makes `reader` panic, hang or exceed the memory limit.
 pub fn fuzz(target: &Target, mut reader: impl FnMut(&[u8]) -> String) {
     let kept = subprocess::scratch().join(target.test.name);
-    fs::create_dir_all(&kept).expect("the build's folder can be written to");
+    fs::create_dir_all(&kept).expect("target directory should be writable");
     let current = kept.join("current");
     let passed = alone(target.test, || run(target, &kept, &current, &mut reader));
     if !passed {
         let number = (0..).find(|n| !kept.join(format!("broke-{n}")).exists()).unwrap_or(0);
         let input = kept.join(format!("broke-{number}"));
-        // Without an input, it broke before the first one.
+        // The file is missing if the failure happened before the first input.
         let _ = fs::rename(&current, &input);
         panic!(
-            "{} breaks on {}; try it again with\n    SHOAL_FUZZ_INPUT={1} cargo test -p {} {0}",
+            "{} failed on {}; reproduce with\n    SHOAL_FUZZ_INPUT={1} cargo test -p {} {0}",
             target.test.name,
             input.display(),
             target.test.package
@@ -78,21 +78,21 @@ pub fn fuzz(target: &Target, mut reader: impl FnMut(&[u8]) -> String) {
 }
 
 fn run(target: &Target, kept: &Path, current: &Path, reader: &mut impl FnMut(&[u8]) -> String) {
-    let file = File::create(current).expect("the build's folder can be written to");
+    let file = File::create(current).expect("target directory should be writable");
     let mut attempt = |input: &[u8]| {
-        // It has to be on record before it can do harm.
+        // Save the input first, because it may abort the process.
         let noted = file.set_len(0).and_then(|()| file.write_all_at(input, 0));
-        noted.expect("the build's folder can be written to");
+        noted.expect("target directory should be writable");
         limited(target.memory, || reader(input))
     };
     if let Some(path) = std::env::var_os("SHOAL_FUZZ_INPUT") {
-        let input = fs::read(&path).expect("SHOAL_FUZZ_INPUT names a file");
+        let input = fs::read(&path).expect("SHOAL_FUZZ_INPUT must name a readable file");
         eprintln!("{}: {}", target.test.name, attempt(&input));
         return;
     }
     for path in files(kept).iter().filter(|path| *path != current) {
         attempt(&fs::read(path).unwrap_or_default());
-        // It has passed.
+        // The input no longer fails.
         let _ = fs::remove_file(path);
     }
     let mut known = BTreeSet::new();
@@ -124,10 +124,10 @@ fn run(target: &Target, kept: &Path, current: &Path, reader: &mut impl FnMut(&[u
             }
         }
     }
-    eprintln!("{}: {count} inputs, {} different answers", target.test.name, known.len());
+    eprintln!("{}: {count} inputs, {} distinct results", target.test.name, known.len());
 }
 
-/// What a variable says; `default` without one.
+/// Reads a number from environment variable `name`. Returns `default` if it is unset or invalid.
 #[must_use]
 pub fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
@@ -140,7 +140,7 @@ fn files(folder: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// An answer without what differs from input to input: names in quotes, and numbers.
+/// Normalizes a result by removing quoted strings and digits.
 fn shape(answer: &str) -> String {
     let plain = answer.split('"').step_by(2).collect::<String>();
     plain.chars().filter(|character| !character.is_ascii_digit()).take(200).collect()

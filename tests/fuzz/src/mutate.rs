@@ -1,11 +1,11 @@
-//! Chance that can be repeated, and what it does to inputs.
+//! A deterministic random number generator and input mutations.
 
-/// Numbers from a seed (xorshift64*).
+/// A seeded pseudorandom number generator (xorshift64*).
 #[derive(Debug)]
 pub struct Random(u64);
 
 impl Random {
-    /// The same seed gives the same numbers.
+    /// Creates a generator. The same seed yields the same sequence.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self((seed ^ 0x9e37_79b9_7f4a_7c15) | 1)
@@ -18,16 +18,16 @@ impl Random {
         self.0.wrapping_mul(0x2545_f491_4f6c_dd1d)
     }
 
-    /// A number from 0 up to, but not including, `end`; 0 when that is 0.
+    /// Returns a number in `0..end`, or 0 if `end` is 0.
     pub fn below(&mut self, end: usize) -> usize {
         ((u128::from(self.next()) * end as u128) >> 64) as usize
     }
 
-    /// One of several.
+    /// Returns a random element of `items`.
     ///
     /// # Panics
     ///
-    /// When there is none.
+    /// Panics if `items` is empty.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         &items[self.below(items.len())]
     }
@@ -37,8 +37,8 @@ impl Random {
         &mut items[at]
     }
 
-    /// Changes an input in a few places: bits, words, and parts that are cut, doubled or taken from
-    /// others, in whole blocks most of the time.
+    /// Applies a few random mutations: flips bits, inserts dictionary words, and deletes,
+    /// duplicates or splices in ranges from other inputs. Ranges are usually aligned to `block`.
     pub(crate) fn mutate(
         &mut self,
         input: &mut Vec<u8>,
@@ -79,11 +79,11 @@ impl Random {
                 _ => {}
             }
         }
-        // Inputs that only grow are only slow.
+        // Cap the size, since larger inputs only slow the fuzzer down.
         input.truncate(1 << 20);
     }
 
-    /// A part of so many bytes, often of a few whole blocks.
+    /// Returns a random range within `0..length`, usually a few whole blocks.
     fn part(&mut self, length: usize, block: usize) -> std::ops::Range<usize> {
         let block = if self.below(8) == 0 { 1 } else { block };
         let start = self.below(length + 1) / block * block;
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_repeats_its_inputs_and_another_does_not() {
+    fn mutations_are_determined_by_seed() {
         let run = |seed| {
             let mut random = Random::new(seed);
             let others = vec![b"0123456789".repeat(200)];

@@ -1,5 +1,5 @@
-//! Messages that nobody has thought of: made of an API's descriptors, so that every field of every call
-//! comes along, with what is at the edge of its type.
+//! Generates random protobuf requests from an API's descriptors, covering every field of every RPC
+//! and the boundary values of each type.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,28 +10,28 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, Fi
 
 use crate::Random;
 
-/// Messages within messages; the library reads a hundred.
+/// Maximum nesting depth of generated messages. The decoder accepts up to 100.
 const DEPTH: usize = 8;
-/// Words that are remembered.
+/// Maximum dictionary size.
 const MOST_WORDS: usize = 400;
-/// Of so many letters may be an id or a name that an answer holds.
+/// Length range of the IDs and names learned from responses.
 const WORD: std::ops::Range<usize> = 2..64;
 
-/// A call of an API.
+/// An RPC method.
 #[derive(Debug, Clone)]
 pub struct Call {
-    /// Its service, without the package.
+    /// Service name without the package.
     pub service: String,
-    /// Where it is asked for: `/package.Service/Call`.
+    /// Request path: `/package.Service/Method`.
     pub path: String,
-    /// More than one message may be sent.
+    /// Whether the method is client-streaming.
     pub streams: bool,
-    /// What it begins with half of the time, where little follows on anything else.
+    /// Valid first message, sent half of the time so that the fuzzer gets past the initial checks.
     pub opening: Option<Vec<u8>>,
     input: String,
 }
 
-/// What an API can be asked.
+/// The methods and message types of an API.
 #[derive(Default)]
 pub struct Schema {
     messages: BTreeMap<String, DescriptorProto>,
@@ -39,17 +39,17 @@ pub struct Schema {
     calls: Vec<Call>,
 }
 
-/// What is known there: names and ids, so that some calls are about what exists.
+/// Dictionary of known names and IDs, so that some requests refer to existing objects.
 pub struct Words(Vec<String>);
 
 impl Words {
-    /// Begins with these.
+    /// Creates a dictionary from seed words.
     #[must_use]
     pub fn new(words: &[&str]) -> Self {
         Self(words.iter().map(|&word| word.to_owned()).collect())
     }
 
-    /// Remembers what an answer names.
+    /// Adds the names and IDs found in a response.
     pub fn learn(&mut self, answer: &[u8], random: &mut Random) {
         for word in answer.split(|byte| !byte.is_ascii_alphanumeric() && !b"-_./".contains(byte)) {
             let Ok(word) = std::str::from_utf8(word) else { continue };
@@ -65,11 +65,14 @@ impl Words {
 }
 
 impl Schema {
+    /// Builds a schema from an encoded `FileDescriptorSet`.
+    ///
     /// # Panics
-    /// Those are no descriptors.
+    ///
+    /// Panics if the descriptors cannot be decoded.
     #[must_use]
     pub fn of(descriptors: &[u8]) -> Self {
-        let files = FileDescriptorSet::decode(descriptors).expect("it is made with the types");
+        let files = FileDescriptorSet::decode(descriptors).expect("generated descriptors are valid");
         let mut schema = Self::default();
         for file in files.file {
             let package = file.package().to_owned();
@@ -105,47 +108,50 @@ impl Schema {
         }
     }
 
-    /// Has a call begin with that message half of the time.
+    /// Sets the message that starts half of all calls to `path`.
     ///
     /// # Panics
-    /// There is no such call.
+    ///
+    /// Panics if the method does not exist.
     pub fn open(&mut self, path: &str, message: &impl prost::Message) {
         let call = self.calls.iter_mut().find(|call| call.path == path);
-        call.expect("there is that call").opening = Some(message.encode_to_vec());
+        call.expect("the method should exist").opening = Some(message.encode_to_vec());
     }
 
-    /// Leaves fields of a message out, where what they do is not for the host that the tests run on.
+    /// Excludes fields from generation, for example because they could harm the test host.
     ///
     /// # Panics
-    /// There is no such message, or no such field in it.
+    ///
+    /// Panics if the message or a field does not exist.
     pub fn leave_out(&mut self, message: &str, fields: &[&str]) {
-        let message = self.messages.get_mut(message).expect("there is that message");
+        let message = self.messages.get_mut(message).expect("the message type should exist");
         for field in fields {
             let count = message.field.len();
             message.field.retain(|one| one.name() != *field);
-            assert!(message.field.len() < count, "there is no field {field}");
+            assert!(message.field.len() < count, "unknown field {field}");
         }
     }
 
-    /// The calls of these services.
+    /// Returns the methods of the given services.
     ///
     /// # Panics
-    /// There is no such service.
+    ///
+    /// Panics if a service does not exist.
     #[must_use]
     pub fn calls_of(&self, services: &[&str]) -> Vec<&Call> {
         for service in services {
-            assert!(self.services().contains(service), "there is no service {service}");
+            assert!(self.services().contains(service), "unknown service {service}");
         }
         self.calls.iter().filter(|call| services.contains(&call.service.as_str())).collect()
     }
 
-    /// All services.
+    /// Returns the names of all services.
     #[must_use]
     pub fn services(&self) -> BTreeSet<&str> {
         self.calls.iter().map(|call| call.service.as_str()).collect()
     }
 
-    /// What the call may be sent, or nearly.
+    /// Generates an encoded request for `call`, occasionally with a flipped bit.
     #[must_use]
     pub fn make(&self, call: &Call, words: &Words, random: &mut Random) -> Vec<u8> {
         let mut message = self.message(&call.input, words, random, 0);
@@ -159,7 +165,7 @@ impl Schema {
     fn message(&self, name: &str, words: &Words, random: &mut Random, depth: usize) -> Vec<u8> {
         let mut bytes = Vec::new();
         let Some(message) = self.messages.get(name) else { return bytes };
-        // Full ones, and ones with hardly anything in them.
+        // Vary the density from nearly empty to fully populated.
         let share = 1 + random.below(9);
         for field in &message.field {
             if random.below(10) > share {

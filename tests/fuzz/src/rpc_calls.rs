@@ -1,4 +1,4 @@
-//! Calls of an API with messages that nobody has thought of, over real connections.
+//! Fuzzes gRPC services with random messages over real connections.
 
 use std::time::Duration;
 
@@ -14,23 +14,23 @@ use tonic::{Request, Status};
 use crate::Random;
 use crate::random_message::{Call, Schema, Words};
 
-/// What nodes are served, on the port between them.
+/// Services exposed to other nodes on the cluster port.
 pub const BETWEEN_NODES: [&str; 5] = ["Dispatcher", "NodeCa", "Raft", "Control", "Blobs"];
-/// What people are served on their node's own socket.
+/// Services exposed to users on the node's local socket.
 pub const FOR_PEOPLE: [&str; 6] = ["Control", "Containers", "Images", "Builds", "Volumes", "Lock"];
 
-/// Calls under way at a time.
+/// Number of concurrent calls.
 const AT_ONCE: usize = 16;
-/// What has not answered by then is left alone, as callers do that go away.
+/// Time after which a call is canceled, as if the client had disconnected.
 const PATIENCE: Duration = Duration::from_millis(150);
-/// Answers of a stream that are read.
+/// Maximum number of responses to read from a stream.
 const ANSWERS: usize = 8;
 
-/// Who calls: its name, and its connection.
+/// A client's name and connection.
 pub type Caller = (&'static str, Channel);
 
-/// Has everyone ask everything, and go on for so long. Returns how many calls were answered without a
-/// refusal; what they have done is for the caller to judge.
+/// Calls every RPC once as every caller, then makes random calls until `time` has elapsed. Returns
+/// the number of calls that received a response. The test must check their side effects.
 pub async fn storm(
     schema: &Schema,
     services: &[&str],
@@ -42,7 +42,7 @@ pub async fn storm(
     let mut random = Random::new(seed);
     let end = Instant::now() + time;
     let (mut made, mut taken) = (0, 0);
-    // All calls once each, then any.
+    // Cover each combination of RPC and caller first, then choose randomly.
     while made < calls.len() * callers.len() || Instant::now() < end {
         let mut under_way = JoinSet::new();
         for _ in 0..AT_ONCE {
@@ -57,21 +57,21 @@ pub async fn storm(
             if let Some(opening) = call.opening.as_ref().filter(|_| random.below(2) == 0) {
                 match call.streams {
                     true => messages.insert(0, opening.clone()),
-                    // Of a field that is there twice the later one counts.
+                    // In protobuf, the last occurrence of a field wins.
                     false => messages[0].splice(..0, opening.iter().copied()).for_each(drop),
                 }
             }
             under_way.spawn(ask(caller.1.clone(), call.clone(), messages));
         }
         while let Some(answers) = under_way.join_next().await {
-            let answers = answers.expect("asking does not panic");
+            let answers = answers.expect("call task should not panic");
             taken += usize::from(!answers.is_empty());
             for answer in answers {
                 words.learn(&answer, &mut random);
             }
         }
     }
-    eprintln!("{made} calls, {taken} with an answer");
+    eprintln!("{made} calls, {taken} with a response");
     taken
 }
 
@@ -80,7 +80,7 @@ async fn ask(channel: Channel, call: Call, messages: Vec<Vec<u8>>) -> Vec<Vec<u8
     let asked = async {
         let mut client = Grpc::new(channel);
         client.ready().await.ok()?;
-        let path = PathAndQuery::try_from(call.path.as_str()).expect("it is a path");
+        let path = PathAndQuery::try_from(call.path.as_str()).expect("RPC path should be valid");
         let request = Request::new(tokio_stream::iter(messages));
         let mut stream = client.streaming(request, path, Bytes).await.ok()?.into_inner();
         while answers.len() < ANSWERS {
@@ -88,7 +88,7 @@ async fn ask(channel: Channel, call: Call, messages: Vec<Vec<u8>>) -> Vec<Vec<u8
         }
         Some(())
     };
-    // Most are refused, and some never end.
+    // Most calls are rejected, and some never finish.
     let _ = timeout(PATIENCE, asked).await;
     answers
 }
@@ -110,7 +110,7 @@ pub async fn probe(channel: Channel, path: &str, headers: &[(&'static str, &str)
     client.unary(request, path, Bytes).await.err().unwrap_or_else(|| Status::ok(""))
 }
 
-/// Messages as they are.
+/// A codec that passes raw message bytes through.
 struct Bytes;
 
 impl Codec for Bytes {
@@ -154,13 +154,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_service_is_called_by_some_test() {
+    fn every_service_is_fuzzed() {
         let schema = Schema::of(shoal_proto::FILE_DESCRIPTOR_SET);
         let tried = BETWEEN_NODES.into_iter().chain(FOR_PEOPLE).collect();
         assert_eq!(
             schema.services(),
             tried,
-            "say above who is served the new one, and so who calls it"
+            "add the new service to one of the lists above so that it is fuzzed"
         );
     }
 }

@@ -1,5 +1,5 @@
-//! A test in a process of its own: what it does to the process is seen, and whatever is allocated
-//! there is its own.
+//! Runs a test in a subprocess, so that aborts are detected and allocations are counted for that
+//! test only.
 
 use std::alloc::System;
 use std::path::PathBuf;
@@ -9,26 +9,26 @@ use std::time::{Duration, Instant};
 
 use cap::Cap;
 
-/// Counts, and refuses what is above the limit; the process then ends.
+/// Counting allocator. An allocation above the limit fails and aborts the process.
 #[global_allocator]
 static MEMORY: Cap<System> = Cap::new(System, usize::MAX);
 
-/// The longest that one piece of work may take, on a machine that has other things to do as well.
+/// Time limit for one unit of work, generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 const ALONE: &str = "SHOAL_FUZZ_ALONE";
 
-/// Names a test, so that it can be started again: see [`test!`].
+/// Identifies a test so that it can be re-executed. See [`test!`].
 #[derive(Debug, Clone, Copy)]
 pub struct Test {
-    /// Its crate.
+    /// Package name.
     pub package: &'static str,
-    /// The module that it is in.
+    /// Module path.
     pub module: &'static str,
-    /// Its function.
+    /// Test function name.
     pub name: &'static str,
 }
 
-/// The test that this stands in, by its function's name.
+/// Builds a [`Test`] for the enclosing test. `$name` must match the test function's name.
 #[macro_export]
 macro_rules! test {
     ($name:literal) => {
@@ -36,33 +36,33 @@ macro_rules! test {
     };
 }
 
-/// Starts the calling test again in a process of its own, does the work there, and says whether that
-/// went well. What it prints is shown.
+/// Re-executes the calling test in a subprocess, runs `work` there, and returns whether it
+/// succeeded. Output is not captured.
 ///
 /// # Panics
 ///
-/// When the test can't be started again.
+/// Panics if the subprocess cannot be started.
 pub fn alone(test: Test, work: impl FnOnce()) -> bool {
     if std::env::var_os(ALONE).is_some() {
         work();
-        // The rest of the test is for the process that waits.
+        // Only the parent process runs the rest of the test.
         std::process::exit(0);
     }
     let module = test.module.split_once("::").map_or("", |(_, module)| module);
     let path =
         if module.is_empty() { test.name.to_owned() } else { format!("{module}::{}", test.name) };
-    let program = std::env::current_exe().expect("a test is a program");
+    let program = std::env::current_exe().expect("test binary path should be available");
     let status = Command::new(program)
         .args([&path, "--exact", "--nocapture", "--test-threads=1"])
         .env(ALONE, "1")
         .status();
-    status.expect("a test can be started again").success()
+    status.expect("test subprocess should start").success()
 }
 
-/// Does some work with so much more memory than there is in use, and in a time that is not felt as a
-/// hang. Whatever needs more ends the process. To be called in [`alone`].
+/// Runs `work` with a budget of `memory` additional bytes and a time limit. Exceeding either aborts
+/// the process, so call this inside [`alone`].
 pub fn limited<T>(memory: usize, work: impl FnOnce() -> T) -> T {
-    /// When the work that is under way began, in milliseconds after `START` and never 0.
+    /// Start of the current work in milliseconds after `START`, or 0 when idle.
     static BEGAN: AtomicU64 = AtomicU64::new(0);
     static START: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
     let start = *START.get_or_init(|| {
@@ -72,7 +72,7 @@ pub fn limited<T>(memory: usize, work: impl FnOnce() -> T) -> T {
                 std::thread::sleep(Duration::from_millis(100));
                 let began = Duration::from_millis(BEGAN.load(Ordering::Relaxed));
                 if !began.is_zero() && start.elapsed() > began + PATIENCE {
-                    eprintln!("it takes more than {} s", PATIENCE.as_secs());
+                    eprintln!("timed out after {} s", PATIENCE.as_secs());
                     std::process::abort();
                 }
             }
@@ -80,7 +80,7 @@ pub fn limited<T>(memory: usize, work: impl FnOnce() -> T) -> T {
         start
     });
     BEGAN.store(start.elapsed().as_millis() as u64 + 1, Ordering::Relaxed);
-    // Neither can fail: there is more than what is in use.
+    // Neither call can fail, because both limits exceed current usage.
     let _ = MEMORY.set_limit(MEMORY.allocated() + memory);
     let result = work();
     let _ = MEMORY.set_limit(usize::MAX);
@@ -88,7 +88,7 @@ pub fn limited<T>(memory: usize, work: impl FnOnce() -> T) -> T {
     result
 }
 
-/// A folder that goes with the build.
+/// Returns the `fuzz` directory under Cargo's target directory.
 pub(crate) fn scratch() -> PathBuf {
     // target/PROFILE/deps/PROGRAM
     let program = std::env::current_exe().unwrap_or_default();

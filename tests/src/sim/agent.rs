@@ -1,5 +1,5 @@
-//! An agent that runs nothing: it follows the sessions' rules, keeps what agents keep on disk, and
-//! its tasks go from state to state in a time of their own.
+//! A simulated agent. It follows the session protocol and retains the state that a real agent
+//! persists. Its tasks change state after random delays without running containers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,18 +16,18 @@ use super::agent_catalog::Known;
 use super::{HostId, Session, Time, World, malicious_nodes, node_id};
 
 const HEARTBEAT: Time = Duration::from_secs(1);
-/// As agents have it.
+/// Same limit as in the real agent.
 const MAX_REDIRECTS: usize = 3;
-/// Without an acknowledgement for so long, a session is given up.
+/// Time without an acknowledgement after which the agent drops its session.
 const SILENCE: Time = Duration::from_millis(2500);
 const RETRY: Time = Duration::from_millis(300);
 
-/// What runs of a task, and what its agent knows of it.
+/// An assigned task and its state on the simulated agent.
 #[derive(Debug, Clone)]
 pub(super) struct Running {
     pub(super) task: Task,
     pub(super) state: TaskState,
-    /// A container is there.
+    /// Whether the task's container is running.
     pub(super) runs: bool,
     next_at: Time,
 }
@@ -46,11 +46,11 @@ pub(super) struct Agent {
     heard: Time,
     lease: Option<Time>,
     lease_length: Time,
-    /// Where it has been sent.
+    /// Manager that the agent was last redirected to.
     redirect: Option<HostId>,
-    /// One after the other.
+    /// Number of consecutive redirects.
     redirects: usize,
-    /// Reported states that the manager of this session has not been told.
+    /// Task states not yet reported in the current session.
     unsent: BTreeMap<String, TaskState>,
     may_fail: bool,
 }
@@ -60,17 +60,17 @@ fn image(task: &Task) -> &str {
     container.map_or("", |container| &container.image)
 }
 
-/// Its program ends by itself.
+/// Returns whether the task runs to completion.
 fn is_job(task: &Task) -> bool {
     image(task).starts_with("job:")
 }
 
-/// Its program fails every other time that it starts, so that updates to it do.
+/// Returns whether the task uses an image that fails half of its starts, which makes updates fail.
 fn is_bad(task: &Task) -> bool {
     image(task).ends_with(":bad")
 }
 
-/// Some hosts have two of a kind, some two with names, some none.
+/// Returns two unnamed GPUs, two named GPUs or none, depending on the host.
 fn generic_resources(host: HostId) -> Vec<GenericResource> {
     let gpus = |count, names: &[&str]| GenericResource {
         kind: "gpu".to_owned(),
@@ -118,7 +118,7 @@ impl Agent {
         self.up = up;
     }
 
-    /// The host restarts: its containers are gone, what is on disk is not.
+    /// Simulates a reboot: containers stop, but persisted state survives.
     pub(super) fn reboot(&mut self, world: &mut World) {
         self.drop_session(world);
         self.up = true;
@@ -165,7 +165,7 @@ impl Agent {
         }
     }
 
-    /// What the shims do, with or without an agent.
+    /// Stops fenced containers once the lease expires, as shims do even when the agent is down.
     fn keep_leases(&mut self, now: Time) {
         if self.lease.is_some_and(|lease| lease > now) {
             return;
@@ -179,7 +179,7 @@ impl Agent {
 
     fn connect(&mut self, world: &mut World, managers: &[HostId]) {
         let any = managers[world.rng.below(managers.len() as u64) as usize];
-        // Whoever is said to lead may have another address than it says.
+        // Limit redirects, because the leader's advertised address may be wrong.
         let redirect = self.redirect.take().filter(|_| self.redirects < MAX_REDIRECTS);
         self.redirects = redirect.map_or(0, |_| self.redirects + 1);
         let manager = redirect.unwrap_or(any);
@@ -227,7 +227,7 @@ impl Agent {
                 if let Some(lease) = welcome.standing.and_then(|standing| standing.lease) {
                     self.lease_length = shoal_proto::api::time::std_duration(&lease);
                 }
-                // What an earlier session has said may still be on its way into the store.
+                // Inventory from an earlier session may still be in flight, so overwrite it.
                 let inventory = agent_message::Message::Inventory(Inventory::default());
                 world.send_up(session, up(inventory));
             }
@@ -252,7 +252,7 @@ impl Agent {
                         _ => {}
                     }
                 }
-                // Stopped at once, and forgotten.
+                // Removed tasks are stopped and deleted immediately.
                 for id in gone {
                     self.tasks.remove(&id);
                     self.unsent.remove(&id);
@@ -287,7 +287,7 @@ impl Agent {
         }
     }
 
-    /// Each task takes its next step when its time has come.
+    /// Advances each task whose next state transition is due.
     fn advance(&mut self, world: &mut World) {
         let has_lease = self.lease.is_some_and(|lease| lease > world.now);
         for (id, running) in &mut self.tasks {

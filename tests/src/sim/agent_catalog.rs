@@ -1,5 +1,5 @@
-//! What an agent has been told of what is elsewhere: it is to be what the cluster's state makes of it, whatever
-//! sessions and leaders it has come by.
+//! An agent's view of the cluster, built from assignments. It must match the cluster state
+//! regardless of session and leader changes.
 
 use std::collections::BTreeMap;
 
@@ -20,12 +20,12 @@ enum Kind {
 }
 
 impl Known {
-    /// Follows a message; tasks are the agent's own affair.
+    /// Applies an assignments message, ignoring tasks, which the agent tracks separately.
     pub(super) fn take(&mut self, told: &Assignments) {
         if told.full {
             self.0.clear();
         }
-        let told = told.clone().unpacked().expect("the manager has written it");
+        let told = told.clone().unpacked().expect("assignments from the manager should decode");
         for change in told.changes.into_iter().filter_map(|change| change.change) {
             let (kind, id) = match &change {
                 Change::Task(_) | Change::RemoveTask(_) => continue,
@@ -59,11 +59,11 @@ impl Known {
         }
     }
 
-    /// The first thing that one of both has not, or not so.
+    /// Describes the first entry that differs between the two views.
     pub(super) fn difference(&self, other: &Self) -> Option<String> {
         let keys = self.0.keys().chain(other.0.keys());
         let differs = |key: &&(Kind, String)| self.0.get(*key) != other.0.get(*key);
         let key = keys.into_iter().find(differs)?;
-        Some(format!("{key:?}: {:?} and not {:?}", self.0.get(key), other.0.get(key)))
+        Some(format!("{key:?}: got {:?}, expected {:?}", self.0.get(key), other.0.get(key)))
     }
 }

@@ -1,5 +1,5 @@
-//! Somebody who uses the cluster: joins hosts, deploys, scales, removes, drains; and who remembers
-//! what was acknowledged.
+//! A simulated client that joins hosts, drains nodes, and deploys, scales and removes services. It
+//! records acknowledged writes to verify their durability.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,13 +27,13 @@ pub(super) struct Client {
     number: u64,
     pending: BTreeMap<u64, Deed>,
     stacks: u64,
-    /// Hosts whose joining is acknowledged.
+    /// Hosts whose join was acknowledged.
     joined: BTreeSet<HostId>,
-    /// For each stack the revision that was last acknowledged; none when it may have been removed.
+    /// Last acknowledged revision of each stack. Stacks that may have been removed have no entry.
     acknowledged: BTreeMap<String, u64>,
 }
 
-/// What was asked for.
+/// An operation that the client requested.
 #[derive(Debug, Clone)]
 enum Deed {
     Join { host: HostId },
@@ -48,7 +48,7 @@ impl Client {
         if leaders.is_empty() {
             return;
         }
-        // One that was cut off may think that it leads, and be asked.
+        // The request may go to a partitioned manager that still considers itself the leader.
         let host = leaders[world.rng.below(leaders.len() as u64) as usize];
         let hosts_with_managers: BTreeSet<HostId> = managers.keys().copied().collect();
         let manager = managers.get_mut(&host).unwrap();
@@ -61,7 +61,7 @@ impl Client {
         let mut rng = Rng(choice.next());
         let mut random = || rng.bits();
         let mut context = Context { now, random: &mut random };
-        // Several may ask at once, and know nothing of each other.
+        // Simulate concurrent clients that act on the same store version.
         let count = if choice.chance(40) { 2 + choice.below(2) } else { 1 };
         let decided: Vec<_> = (0..count)
             .filter_map(|_| {
@@ -209,17 +209,17 @@ impl Client {
         }
     }
 
-    /// What was acknowledged is there.
+    /// Asserts that no acknowledged write was lost.
     pub(super) fn check_acknowledged(&self, store: &Store) {
         for host in &self.joined {
-            assert!(store.node(node_id(*host)).is_some(), "host {host} had joined and is gone");
+            assert!(store.node(node_id(*host)).is_some(), "host {host} is missing after an acknowledged join");
         }
         for (name, revision) in &self.acknowledged {
             let now = store.stack_by_name(name).map(|stack| stack.revision);
             let removing = self.pending.values().any(|deed| matches!(deed, Deed::Other));
             assert!(
                 now.is_some_and(|now| now >= *revision) || removing,
-                "stack {name} was acknowledged in revision {revision} and is in {now:?}"
+                "stack {name} was acknowledged at revision {revision} but is at {now:?}"
             );
         }
     }
@@ -230,8 +230,7 @@ fn any_service<'a>(store: &'a Store, choice: &mut Rng) -> Option<&'a Arc<Service
     services.get(choice.below(services.len() as u64) as usize).copied()
 }
 
-/// What a service is for good follows from its name: its mode, and whether a slot may have two tasks
-/// at once.
+/// A service's mode and update order. Derived from the service name, so it never changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Replicated,
@@ -263,7 +262,7 @@ impl Kind {
             }
             Self::Global => Mode::Global(GlobalMode {}),
             Self::GlobalJob => Mode::GlobalJob(GlobalJobMode {}),
-            // One without tasks is refused.
+            // A job with zero completions would be rejected.
             Self::Job | Self::Scheduled => Mode::ReplicatedJob(ReplicatedJobMode {
                 max_concurrent: count / 2,
                 total_completions: count.max(1),
@@ -301,7 +300,7 @@ impl Kind {
         })
     }
 
-    /// How it goes back, where it says so.
+    /// Returns a random rollback configuration, or sometimes `None`.
     fn rollback(self, choice: &mut Rng) -> Option<UpdateConfig> {
         let mut config = self.update(choice).filter(|_| choice.chance(60))?;
         if config.failure_action() == UpdateFailureAction::Rollback {
@@ -311,7 +310,7 @@ impl Kind {
     }
 }
 
-/// The most tasks that one node may have of a service; for good, as the kind is.
+/// Returns the service's maximum replicas per node. Derived from the name, so it never changes.
 pub(super) fn most_per_node(name: &str) -> Option<u64> {
     let number: u64 = name.bytes().filter(u8::is_ascii_digit).map(u64::from).sum();
     (!Kind::of(name).is_global() && number.is_multiple_of(3)).then_some(1 + number % 2)
@@ -331,7 +330,8 @@ fn placement(name: &str, choice: &mut Rng) -> Placement {
     }
 }
 
-/// One or two services with all that can be overcommitted.
+/// Generates a stack of one or two services that use every kind of resource that could be
+/// overcommitted.
 fn spec(stack: &str, choice: &mut Rng) -> StackSpec {
     let service = |number: u64, choice: &mut Rng| {
         let name = format!("web{number}");

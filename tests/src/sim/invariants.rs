@@ -1,4 +1,4 @@
-//! What must always hold, and what must hold in the end.
+//! Invariant and convergence checks for the simulation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hasher};
@@ -27,18 +27,18 @@ type SlotOf = (ServiceId, Slot);
 
 #[derive(Default)]
 pub(super) struct Checks {
-    /// Who led each term.
+    /// Leader of each term.
     leaders: BTreeMap<u64, HostId>,
-    /// What each entry did, as the first manager that applied it has it.
+    /// Hash of each log entry's events, from the first manager that applied it.
     entries: BTreeMap<u64, u64>,
-    /// The newest entry that was looked at.
+    /// Index of the latest checked entry.
     newest: u64,
-    /// Nothing is looked at.
+    /// Whether commit checks are disabled.
     pub(super) off: bool,
 }
 
 impl Checks {
-    /// One leader a term.
+    /// Asserts that each term has at most one leader.
     pub(super) fn leaders(&mut self, managers: &BTreeMap<HostId, Manager>) {
         for manager in managers.values() {
             let Some(published) = manager.published() else { continue };
@@ -49,7 +49,8 @@ impl Checks {
         }
     }
 
-    /// All managers apply the same; each state holds what states must.
+    /// Asserts that all managers apply identical entries and that the store invariants hold after
+    /// each entry.
     pub(super) fn commit(&mut self, host: HostId, commit: &Commit) {
         if commit.whole || self.off {
             return;
@@ -65,7 +66,7 @@ impl Checks {
         }
         let hash = hasher.finish();
         let first = *self.entries.entry(commit.index).or_insert(hash);
-        assert_eq!(first, hash, "host {host} has another entry {}", commit.index);
+        assert_eq!(first, hash, "host {host} diverges at entry {}", commit.index);
         if commit.index > self.newest {
             self.newest = commit.index;
             for event in commit.events.iter() {
@@ -81,7 +82,8 @@ impl Checks {
         }
     }
 
-    /// No slot of a service that is fenced has two containers, whatever anyone believes.
+    /// Asserts that no slot of a fenced service has two running containers, regardless of the state
+    /// in the store.
     pub(super) fn containers(&self, agents: &BTreeMap<HostId, Agent>) {
         let mut seen: BTreeMap<(String, u64), HostId> = BTreeMap::new();
         for agent in agents.values() {
@@ -104,12 +106,12 @@ impl Checks {
     }
 }
 
-/// A task's state never goes down.
+/// Asserts that a task's state never moves backwards.
 fn rises(event: &Event) {
     if let Event::Put { old: Some(Object::Task(old)), new: Object::Task(new) } = event {
         assert!(
             new.state() >= old.state(),
-            "task {} goes from {} to {}",
+            "task {} regressed from {} to {}",
             new.id,
             old.state(),
             new.state()
@@ -117,18 +119,18 @@ fn rises(event: &Event) {
     }
 }
 
-/// A task gets a node that meets its constraints, whatever becomes of the node's labels later.
+/// Asserts that a task's node satisfies its constraints at the time of assignment.
 fn placed(store: &Store, event: &Event) {
     let Event::Put { old, new: Object::Task(new) } = event else { return };
     let had_one = matches!(old, Some(Object::Task(old)) if old.node.is_some());
     let Some(node) = new.node.filter(|_| !had_one) else { return };
-    let node = store.node(node).expect("it is given a node that is there");
+    let node = store.node(node).expect("assigned node should exist");
     let broken = Rules::of(&new.spec).broken(node);
-    assert!(broken.is_none(), "{} breaks {broken:?} of {}", node.spec.name, new.service_name);
+    assert!(broken.is_none(), "{} violates constraint {broken:?} of {}", node.spec.name, new.service_name);
 }
 
-/// No slot has two tasks with a place that are to run, unless one is on a node that is down or the
-/// service's tasks may overlap.
+/// Asserts that each slot has at most one assigned task with desired state running. Tasks on down
+/// nodes and start-first services are exempt.
 fn slots(store: &Store) {
     let mut seen = BTreeMap::new();
     for task in store.tasks() {
@@ -136,13 +138,13 @@ fn slots(store: &Store) {
         let overlaps = Kind::of(&task.service_name) == Kind::StartFirst;
         if wanted && !overlaps && task.node.is_some() && !store.is_lost(task) {
             let other = seen.insert((task.service, task.slot), task.id);
-            assert!(other.is_none(), "{}.{}: two wanted tasks", task.service_name, task.slot);
+            assert!(other.is_none(), "{}.{}: two tasks have desired state running", task.service_name, task.slot);
         }
     }
 }
 
-/// Nobody is promised what a node does not have, nor a host's port twice. Of a slot that changes
-/// hands, old and new task take turns.
+/// Asserts that no node is overcommitted and no host port is allocated twice. A slot's old and new
+/// tasks share one reservation.
 fn room(store: &Store) {
     for node in store.nodes().filter(|node| node.status.state() == NodeState::Ready) {
         let Some(total) = node.description.resources else { continue };
@@ -164,15 +166,15 @@ fn room(store: &Store) {
         }
         let cpus: i64 = by_slot.values().map(|(cpus, _)| cpus).sum();
         let memory: i64 = by_slot.values().map(|(_, memory)| memory).sum();
-        assert!(cpus <= total.nano_cpus, "{} has {cpus} promised", node.spec.name);
-        assert!(memory <= total.memory_bytes, "{} has {memory} bytes promised", node.spec.name);
+        assert!(cpus <= total.nano_cpus, "{} is overcommitted: {cpus} nano-CPUs reserved", node.spec.name);
+        assert!(memory <= total.memory_bytes, "{} is overcommitted: {memory} bytes reserved", node.spec.name);
         for (port, slots) in ports.iter().filter(|(port, _)| **port != 0) {
-            assert!(slots.len() == 1, "{}: port {port} is given to {slots:?}", node.spec.name);
+            assert!(slots.len() == 1, "{}: port {port} is allocated to multiple slots: {slots:?}", node.spec.name);
         }
     }
 }
 
-/// Each of what a node has of generic resources is held by one slot.
+/// Asserts that each generic resource of a node is allocated to at most one slot.
 fn generic(node: &Node, holding: &[&Arc<Task>]) {
     let mut counts: BTreeMap<(&str, SlotOf), u64> = BTreeMap::new();
     let mut names: BTreeMap<(&str, &str), SlotOf> = BTreeMap::new();
@@ -183,7 +185,7 @@ fn generic(node: &Node, holding: &[&Arc<Task>]) {
             *most = held.count.max(*most);
             for name in &held.names {
                 let other = *names.entry((held.kind.as_str(), name.as_str())).or_insert(slot);
-                assert!(other == slot, "{name} of {} is held twice", node.spec.name);
+                assert!(other == slot, "{name} on {} is allocated twice", node.spec.name);
             }
         }
     }
@@ -192,7 +194,7 @@ fn generic(node: &Node, holding: &[&Arc<Task>]) {
         let given = counts.iter().filter(|((kind, _), _)| *kind == total.kind);
         let given: u64 = given.map(|(_, count)| count).sum();
         let (kind, name) = (&total.kind, &node.spec.name);
-        assert!(given <= total.count, "{name} gives {given} of {} {kind}", total.count);
+        assert!(given <= total.count, "{name} has allocated {given} of {} {kind}", total.count);
     }
     for (kind, name) in names.keys() {
         let has = |total: &v1::GenericResource| {
@@ -202,7 +204,7 @@ fn generic(node: &Node, holding: &[&Arc<Task>]) {
     }
 }
 
-/// No node has more slots of a service than its bound.
+/// Asserts that no service exceeds its maximum replicas per node.
 fn bounds(node: &Node, holding: &[&Arc<Task>]) {
     let mut slots: BTreeMap<&str, BTreeSet<Slot>> = BTreeMap::new();
     for task in holding {
@@ -210,16 +212,16 @@ fn bounds(node: &Node, holding: &[&Arc<Task>]) {
     }
     for (service, slots) in slots {
         let most = most_per_node(service).unwrap_or(u64::MAX);
-        assert!(slots.len() as u64 <= most, "{} has {slots:?} of {service}", node.spec.name);
+        assert!(slots.len() as u64 <= most, "{} has too many replicas of {service}: {slots:?}", node.spec.name);
     }
 }
 
-/// No address is given twice.
+/// Asserts that no IP address is allocated twice.
 fn addresses(store: &Store) {
     let mut seen: BTreeMap<_, Key> = BTreeMap::new();
     let mut give = |network, address, holder: Key| {
         let other = seen.insert((network, address), holder);
-        assert!(other.is_none(), "{address} is given to {other:?} and {holder}");
+        assert!(other.is_none(), "{address} is allocated to both {other:?} and {holder}");
     };
     for task in store.tasks().filter(|task| task.holds_resources()) {
         for attachment in &task.networks {
@@ -233,7 +235,7 @@ fn addresses(store: &Store) {
     }
 }
 
-/// No port of the cluster is two services'.
+/// Asserts that no two services publish the same ingress port.
 fn ports(store: &Store) {
     let mut seen = BTreeMap::new();
     for service in store.services().filter(|service| !service.removing) {
@@ -241,32 +243,32 @@ fn ports(store: &Store) {
         for port in own.filter(|port| port.published_port != 0) {
             let name = &service.spec.name;
             let other = seen.insert((port.published_port, port.protocol), name);
-            assert!(other.is_none(), "{other:?} and {name} have port {}", port.published_port);
+            assert!(other.is_none(), "{other:?} and {name} both publish port {}", port.published_port);
         }
     }
 }
 
-/// No two networks have an address in common.
+/// Asserts that no two subnets overlap.
 fn ranges(store: &Store) {
     let ranges = |network: &Network| network.subnet.map(|subnet| (subnet.network(), subnet));
     let ranges: BTreeMap<_, _> = store.networks().filter_map(|network| ranges(network)).collect();
     let count = store.networks().filter(|network| network.subnet.is_some()).count();
-    assert_eq!(ranges.len(), count, "two networks begin at one address");
+    assert_eq!(ranges.len(), count, "two subnets start at the same address");
     for ((_, one), (_, next)) in ranges.iter().zip(ranges.iter().skip(1)) {
         assert!(one.broadcast() < next.network(), "{one} overlaps {next}");
     }
 }
 
-/// What is asked for is there: of services, of all that they may go back to, and of their tasks.
+/// Asserts that every object referenced by a service, revision or task exists.
 fn references(store: &Store) {
     let check = |who: &str, task: &TaskSpec| {
         for attached in &task.networks {
-            let id = attached.network_id.parse().expect("it was looked up");
-            assert!(store.network(id).is_some(), "{who}: network {id} is gone");
+            let id = attached.network_id.parse().expect("reference should be resolved to an ID");
+            assert!(store.network(id).is_some(), "{who}: network {id} does not exist");
         }
         for used in task.container.iter().flat_map(|container| &container.payloads) {
-            let id = used.payload_id.parse().expect("it was looked up");
-            assert!(store.payload(id).is_some(), "{who}: {} {} is gone", used.kind(), used.name);
+            let id = used.payload_id.parse().expect("reference should be resolved to an ID");
+            assert!(store.payload(id).is_some(), "{who}: {} {} does not exist", used.kind(), used.name);
         }
     };
     for service in store.services() {
@@ -277,15 +279,15 @@ fn references(store: &Store) {
         }
     }
     for task in store.tasks() {
-        assert!(store.service(task.service).is_some(), "the service of task {} is gone", task.id);
+        assert!(store.service(task.service).is_some(), "the service of task {} does not exist", task.id);
         for held in task.networks.iter().filter(|_| task.holds_resources()) {
-            assert!(store.network(held.network).is_some(), "a network of task {}", task.id);
+            assert!(store.network(held.network).is_some(), "a network of task {} does not exist", task.id);
         }
     }
 }
 
-/// What all managers have applied, when it is the same, somebody leads, and those that are to be
-/// managers are.
+/// Returns the store if all managers have applied the same version, a leader exists, and Raft
+/// membership matches the node roles.
 pub(super) fn common_store(managers: &BTreeMap<HostId, Manager>) -> Option<Store> {
     let members = managers.values().filter(|manager| manager.raft_id.is_some());
     let published: Option<Vec<_>> = members.map(Manager::published).collect();
@@ -300,8 +302,9 @@ pub(super) fn common_store(managers: &BTreeMap<HostId, Manager>) -> Option<Store
     (same && leads && whole && wanted.len() == published.len()).then_some(store)
 }
 
-/// What is not as it should be: every node is there, every service has what it can have, and agents
-/// run exactly what is wanted of them.
+/// Returns the reason why the cluster has not converged, if any. Convergence requires that every
+/// node is ready, every service has all its schedulable tasks, and agents run exactly their
+/// assigned tasks.
 pub(super) fn unrest(store: &Store, agents: &BTreeMap<HostId, Agent>) -> Option<String> {
     for agent in agents.values() {
         let node = store.node(node_id(agent.host))?;
@@ -320,20 +323,20 @@ pub(super) fn unrest(store: &Store, agents: &BTreeMap<HostId, Agent>) -> Option<
             .map(|task| task.id.to_string())
             .collect();
         if runs != wanted {
-            return Some(format!("{} runs {runs:?} and not {wanted:?}", node.spec.name));
+            return Some(format!("{} runs {runs:?}, expected {wanted:?}", node.spec.name));
         }
     }
     if let Some(stack) = store.stacks().find(|stack| stack.removing) {
-        return Some(format!("{} is not gone", stack.spec.name));
+        return Some(format!("{} is still being removed", stack.spec.name));
     }
     let unrest = store.services().find_map(|service| {
         let name = &service.spec.name;
         if service.removing {
-            return Some(format!("{name} is not gone"));
+            return Some(format!("{name} is still being removed"));
         }
         let tasks: Vec<_> = store.service_tasks(service.id).collect();
         let up = |task: &&&Arc<Task>| task.is_live() && task.state() == TaskState::Running;
-        // A node that is paused keeps its task of a global service, and gets no other.
+        // A paused node keeps its existing task of a global service and receives no replacement.
         let is_kept = |task: &Task| {
             let node = task.only_node.and_then(|node| store.node(node));
             node.is_some_and(|node| node.spec.availability() == NodeAvailability::Pause)
@@ -343,17 +346,17 @@ pub(super) fn unrest(store: &Store, agents: &BTreeMap<HostId, Agent>) -> Option<
             .filter(up)
             .filter(|task| task.spec_version == service.spec_version || is_kept(task));
         let (up, current) = (tasks.iter().filter(up).count() as u64, current.count() as u64);
-        // What finds no place says why, and keeps what runs.
+        // An unschedulable task reports an error, and the running tasks are kept.
         let held = tasks
             .iter()
             .any(|task| task.is_live() && task.node.is_none() && !task.status.error.is_empty());
         let counts = counts(store, service);
         match Kind::of(name) {
-            // One of a run that is going on or not.
+            // A scheduled job may or may not have a run in progress.
             Kind::Scheduled => return None,
             Kind::Job | Kind::GlobalJob => {
                 let is_over = counts.completed >= counts.completions;
-                let words = || format!("{name}: {} of {}", counts.completed, counts.completions);
+                let words = || format!("{name}: {} of {} completions", counts.completed, counts.completions);
                 return (!is_over && !held).then(words);
             }
             Kind::Replicated | Kind::StartFirst | Kind::Global => {}
@@ -363,19 +366,20 @@ pub(super) fn unrest(store: &Store, agents: &BTreeMap<HostId, Agent>) -> Option<
         let is_full = up == counts.desired && (current == up || is_paused);
         let goes_on = matches!(update, UpdateState::Updating | UpdateState::RollingBack);
         ((!is_full || goes_on) && !held).then(|| {
-            format!("{name} has {up} of {}, {current} of them current, {update}", counts.desired)
+            format!("{name} has {up} of {} replicas, {current} up to date, update state {update}", counts.desired)
         })
     });
     unrest.or_else(|| misled(store, agents))
 }
 
-/// An agent that knows something else of the cluster than one that has just come.
+/// Describes the first agent whose view of the cluster differs from what a new session would
+/// receive.
 fn misled(store: &Store, agents: &BTreeMap<HostId, Agent>) -> Option<String> {
     let catalog = Catalog::of(store);
     agents.values().find_map(|agent| {
         let mut expected = Known::default();
         expected.take(&Session::begin(store, &catalog, node_id(agent.host)).1);
         let difference = agent.known.difference(&expected)?;
-        Some(format!("agent {} knows {difference}", agent.host))
+        Some(format!("agent {} has a stale view: {difference}", agent.host))
     })
 }

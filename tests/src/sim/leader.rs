@@ -1,5 +1,5 @@
-//! What a manager does when it leads, and what it hears of its raft: one step at a time, where the
-//! real one's tasks do it side by side.
+//! Leader logic and Raft result handling for a simulated manager. Runs sequentially what the real
+//! manager runs in concurrent tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -29,7 +29,7 @@ use super::{HostId, World};
 
 pub(super) type Answer<T> = oneshot::Receiver<Result<T, ProposeError>>;
 
-/// What a proposal was made for.
+/// The origin of a proposal, which determines how its result is handled.
 pub(super) enum Purpose {
     Control,
     Reports,
@@ -49,26 +49,26 @@ pub(super) struct Running {
     pub(super) lead: Option<Lead>,
 }
 
-/// What a leader has in memory.
+/// In-memory state of a leader.
 pub(super) struct Lead {
     pub(super) control: Control,
     pub(super) is_deciding: bool,
-    /// What the loops have decided, and on which state.
+    /// The store that the control loops last ran on, and the changes that they proposed.
     pub(super) decided: (Store, Vec<Change>),
-    /// Something has changed since the loops last ran.
+    /// Whether the state has changed since the control loops last ran.
     pub(super) is_dirty: bool,
     pub(super) wake_at: Option<SystemTime>,
     pub(super) liveness: Liveness,
     pub(super) sessions: BTreeMap<u64, Held>,
-    /// Sessions that are not let in yet.
+    /// Sessions awaiting registration.
     pub(super) knocking: BTreeSet<u64>,
     pub(super) feed: Feed,
     pub(super) reports: Reports,
-    /// On their way into the log. Refused while a leadership is handed over, they are sent again.
+    /// Status changes being proposed. They are retried if rejected during a leadership transfer.
     pub(super) reporting: Vec<Change>,
     pub(super) is_reporting: bool,
     pub(super) is_noting: bool,
-    /// It is time to look at all nodes, as the real one does now and then.
+    /// Whether the periodic check of all nodes is due.
     pub(super) is_due: bool,
 }
 
@@ -183,7 +183,7 @@ impl Running {
                     lead.feed.welcome(world, session, held.node);
                     lead.knocking.remove(&session);
                 }
-                // Else the hello is still there, and is tried again.
+                // On failure the hello is kept, so registration is retried.
             }
             Purpose::Client(_) => {}
         }
@@ -225,7 +225,7 @@ impl Running {
         }
     }
 
-    /// What a leader does; true when there is something to settle.
+    /// Runs one round of leader work. Returns `true` if there are results to process.
     pub(super) fn act(&mut self, host: HostId, founds: bool, world: &mut World) -> bool {
         let store = self.published.store();
         let now = world.clock(host);
@@ -262,7 +262,7 @@ impl Running {
                 }
                 if lead.is_due && !lead.is_noting {
                     let patience = Settings::of(&store).node_down_after;
-                    // No disk stands still here.
+                    // Disk stalls are not simulated.
                     let silent = lead.liveness.take_silent(patience, uptime, true);
                     let mut changes = Changes::default();
                     let known = silent.iter().filter_map(|id| store.node(*id));
@@ -319,7 +319,7 @@ impl Running {
                 }
             }
         }
-        // Only what was drawn here: nothing else has used it meanwhile.
+        // Safe to overwrite: the generator was not used elsewhere since it was cloned.
         world.rng = rng;
         acted |= !proposals.is_empty();
         for (purpose, changes) in proposals {

@@ -1,15 +1,15 @@
-//! What nodes of bad faith say, and nodes that are out of order: of themselves, and of tasks that are others'
-//! or nobody's. It harms nobody but them.
+//! Generates false reports from malicious or faulty nodes, about themselves and about foreign or
+//! nonexistent tasks. Such reports must affect only the reporting node.
 
 use shoal_proto::v1::{Hello, Inventory, NodeCondition, TaskStatus, TaskStatusUpdate};
 use shoal_proto::{TaskId, Timestamp};
 
 use super::Rng;
 
-/// Tasks that are remembered, so that nodes know of others' too.
+/// Maximum number of task IDs kept for forging reports about other nodes' tasks.
 const KNOWN: usize = 100;
 
-/// A node has been told of a task.
+/// Records the ID of an assigned task, replacing a random entry if the list is full.
 pub(super) fn remember(known: &mut Vec<String>, task: &str, rng: &mut Rng) {
     match known.len() {
         KNOWN.. => known[rng.below(KNOWN as u64) as usize] = task.to_owned(),
@@ -17,13 +17,14 @@ pub(super) fn remember(known: &mut Vec<String>, task: &str, rng: &mut Rng) {
     }
 }
 
-/// Nodes' clocks are not to be trusted.
+/// Returns an arbitrary, possibly invalid timestamp, since node clocks are untrusted.
 pub(super) fn any_time(rng: &mut Rng) -> Timestamp {
     let seconds = [i64::MIN, -1, 0, 4_000_000_000, i64::MAX][rng.below(5) as usize];
     Timestamp { seconds, nanos: rng.next() as i32 }
 }
 
-/// Of a task that is not the node's own, in any state or none that there is.
+/// Forges a status update, possibly with an invalid state, for a task that is not assigned to the
+/// node.
 pub(super) fn status(
     rng: &mut Rng,
     known: &[String],
@@ -37,7 +38,8 @@ pub(super) fn status(
     TaskStatusUpdate { task_id, status: Some(status) }
 }
 
-/// Everything but what can be reserved, which only tasks on the node itself would lack.
+/// Fills `hello` with bogus values. Reservable resources are left intact, since they affect only
+/// the node's own tasks.
 pub(super) fn hello(rng: &mut Rng, hello: &mut Hello) {
     let words = ["", "node-1", "10.208.0.0/12", "0.0.0.0/0", "::/999", "host-1", "\0", "data"];
     let mut any = || words[rng.below(words.len() as u64) as usize].to_owned();
@@ -53,7 +55,7 @@ pub(super) fn hello(rng: &mut Rng, hello: &mut Hello) {
     }
 }
 
-/// The same while a session lasts.
+/// Generates a bogus inventory to send during a session.
 pub(super) fn inventory(rng: &mut Rng) -> Inventory {
     let volumes = (0..rng.below(4)).map(|number| format!("volume-{number}")).collect();
     let unschedulable_reason =

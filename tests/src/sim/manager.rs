@@ -1,5 +1,5 @@
-//! A manager on a host: raft as it is, and around it what the real one's tasks do, one step at a
-//! time. What is here follows `shoal_manager`'s leader, dispatcher and membership.
+//! A simulated manager: the real Raft member, driven by a sequential version of the leader,
+//! dispatcher and membership tasks in `shoal_manager`.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -28,12 +28,12 @@ use super::{Event, HostId, Rng, World, node_id};
 
 pub(super) struct Manager {
     pub(super) host: HostId,
-    /// None before it has joined.
+    /// Raft ID, or `None` until the manager has joined.
     pub(super) raft_id: Option<u64>,
     dir: TempDir,
     running: Option<Running>,
     founds: bool,
-    /// It crashes in the middle of what it does next.
+    /// Whether the manager will crash during its next step.
     crashes: bool,
     seed: u64,
     snapshot_every: u64,
@@ -53,7 +53,7 @@ impl Manager {
         }
     }
 
-    /// The first of the cluster.
+    /// Bootstraps the cluster with this manager as its first member.
     pub(super) fn found(&mut self, rng: &mut Rng) {
         self.raft_id = Some(1);
         self.founds = true;
@@ -65,7 +65,7 @@ impl Manager {
         self.start(world);
     }
 
-    /// It is a manager no more: nothing is left of its log.
+    /// Stops the manager and deletes its Raft log and snapshots.
     pub(super) fn leave(&mut self, world: &mut World) {
         self.running = None;
         self.raft_id = None;
@@ -74,7 +74,7 @@ impl Manager {
         let host = self.host;
         world.sessions.retain(|_, session| session.manager != host);
         for folder in ["log", "snapshots"] {
-            // Missing in one that had not begun.
+            // The directory is missing if the manager never started.
             let _ = std::fs::remove_dir_all(self.dir.path().join(folder));
         }
     }
@@ -92,7 +92,7 @@ impl Manager {
         matches!(leadership, Some(Leadership::Leader { .. }))
     }
 
-    /// It does not crash any more.
+    /// Cancels a pending crash.
     pub(super) fn calm(&mut self) {
         self.crashes = false;
     }
@@ -134,23 +134,23 @@ impl Manager {
         });
     }
 
-    /// How long its raft has stood still at the most since this was asked last.
+    /// Returns the longest Raft stall since the previous call.
     pub(super) fn take_longest_pause(&mut self) -> Duration {
         self.running.as_ref().map(|running| running.member.take_longest()).unwrap_or_default()
     }
 
-    /// A copy of its disk as it is now.
+    /// Returns a copy of the manager's data directory.
     pub(super) fn copy_disk(&self) -> TempDir {
         copy_of(self.dir.path())
     }
 
-    /// Its disk is put back to an older copy, while it is down.
+    /// Restores the data directory from an older copy. The manager must be down.
     pub(super) fn put_back(&mut self, older: &TempDir) {
         assert!(!self.is_up());
         self.dir = copy_of(older.path());
     }
 
-    /// In the middle of whatever it does next.
+    /// Drops the manager's sessions and schedules a crash during its next step.
     pub(super) fn crash(&mut self, world: &mut World) {
         self.crashes = true;
         let host = self.host;
@@ -177,7 +177,7 @@ impl Manager {
         }
     }
 
-    /// False when nobody is there to hear it.
+    /// Delivers a Raft message. Returns `false` if the manager is down.
     pub(super) fn step(&mut self, bytes: Vec<u8>) -> bool {
         let Some(running) = &mut self.running else { return false };
         running.member.call(move |member| member.take(Command::Step { bytes }));
@@ -190,7 +190,7 @@ impl Manager {
         }
     }
 
-    /// Makes a change for a client; its outcome is told with that number.
+    /// Proposes changes for the client. The result is reported under `number`.
     pub(super) fn propose(&mut self, number: u64, changes: Vec<Change>) {
         if let Some(running) = &mut self.running {
             running.propose(Purpose::Client(number), changes);
@@ -259,12 +259,12 @@ impl Manager {
             Some(agent_message::Message::Ack(ack)) => {
                 lead.feed.acknowledged(session, ack.sequence);
             }
-            // No agent of the simulation has images.
+            // Simulated agents have no images.
             Some(agent_message::Message::Images(_)) | None => {}
         }
     }
 
-    /// Everything that follows, until nothing does.
+    /// Processes Raft and leader work until none is pending.
     pub(super) fn settle(&mut self, world: &mut World, client: &mut Client, checks: &mut Checks) {
         if self.crashes {
             self.crashes = false;
@@ -317,8 +317,8 @@ impl Manager {
         }
     }
 
-    /// The host goes down while it writes: what was sent of it is lost, and what was written of the
-    /// log's last record is a part of it.
+    /// Simulates a crash during a write: outgoing messages are lost and the last log record is
+    /// truncated.
     fn tear(&mut self, world: &mut World) {
         let Some(running) = self.running.take() else { return };
         let before = files(self.dir.path());
@@ -327,7 +327,8 @@ impl Manager {
         running.member.call(|member| member.let_snapshot_finish());
         drop(running);
         let after = files(self.dir.path());
-        // With a snapshot or a new file in between, the last write is not a record's alone.
+        // Skip the truncation if a snapshot or a new log file was created, since the last write was
+        // then more than an append.
         let same =
             before.len() == after.len() && before.keys().all(|path| after.contains_key(path));
         let logs = after.iter().filter(|(path, _)| path.to_string_lossy().ends_with(".raftlog"));
@@ -390,7 +391,7 @@ fn copy_of(dir: &Path) -> TempDir {
     copy
 }
 
-/// The files of raft's folder, with their sizes.
+/// Returns the Raft log and snapshot files with their sizes.
 fn files(dir: &Path) -> BTreeMap<PathBuf, u64> {
     let mut found = BTreeMap::new();
     for folder in ["log", "snapshots"] {
@@ -401,7 +402,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, u64> {
     found
 }
 
-/// What the first leader writes first.
+/// Returns the changes that bootstrap the cluster.
 pub(super) fn founding(host: HostId, context: &Context<'_>) -> Vec<Change> {
     let mut changes = Changes::default();
     let state = ClusterState { id: "sim".to_owned(), ..ClusterState::default() };
@@ -410,7 +411,7 @@ pub(super) fn founding(host: HostId, context: &Context<'_>) -> Vec<Change> {
     changes.into_vec()
 }
 
-/// A node that has just joined.
+/// Returns the object for a newly joined node.
 pub(super) fn joined(host: HostId, raft_id: Option<NonZeroU64>) -> Node {
     let mut spec = NodeSpec { name: format!("node-{host}"), ..NodeSpec::default() };
     if raft_id.is_some() {

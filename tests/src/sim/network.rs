@@ -1,4 +1,4 @@
-//! Who reaches whom, how fast, and what gets lost.
+//! Simulated network with partitions, latency and message loss.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,11 +6,11 @@ use std::time::Duration;
 use super::{HostId, Rng, Time};
 
 pub(super) struct Network {
-    /// Cut off from all others.
+    /// Hosts isolated from all other hosts.
     cut: BTreeSet<HostId>,
-    /// Cut off from each other alone, both ways round.
+    /// Pairs of hosts partitioned from each other, stored in both directions.
     severed: BTreeSet<(HostId, HostId)>,
-    /// Of a hundred messages that are not of a stream.
+    /// Percentage of datagrams that are dropped. Streams are unaffected.
     loss: u64,
     slowest: u64,
 }
@@ -50,7 +50,8 @@ impl Network {
         self.loss = 0;
     }
 
-    /// When each copy of a message arrives: none when it is lost, two when it is doubled.
+    /// Returns the delay of each delivered copy of a datagram: none if it is dropped, two if it is
+    /// duplicated.
     pub(super) fn datagram(&self, rng: &mut Rng, from: HostId, to: HostId) -> Vec<Time> {
         if !self.reaches(from, to) || rng.chance(self.loss) {
             return Vec::new();
@@ -59,7 +60,7 @@ impl Network {
         (0..copies).map(|_| self.delay(rng)).collect()
     }
 
-    /// How long a part of a stream takes; none when it never arrives.
+    /// Returns the delay of a stream message, or `None` if the destination is unreachable.
     pub(super) fn stream(&self, rng: &mut Rng, from: HostId, to: HostId) -> Option<Time> {
         self.reaches(from, to).then(|| self.delay(rng))
     }

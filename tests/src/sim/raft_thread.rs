@@ -1,6 +1,6 @@
-//! A member of the raft group on a thread of its own: the log's library keeps the last block that it
-//! read of a log by thread, and takes one log's for another's where several share one. Calls wait
-//! for their answer, so that everything stays in one order.
+//! Runs each Raft member on its own thread. The log library caches the last block read in a
+//! thread-local, and mixes up logs that share a thread. Calls are synchronous to keep the
+//! simulation deterministic.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +13,7 @@ use shoal_manager::raft::{Member, Outbox, Published, RaftConfig, RaftError, Rand
 type Work = Box<dyn FnOnce(&mut Member) + Send>;
 
 pub(super) struct MemberThread {
-    /// The longest that one call has taken.
+    /// Duration of the longest call in nanoseconds.
     longest: Arc<AtomicU64>,
     work: Option<Sender<Work>>,
     thread: Option<JoinHandle<()>>,
@@ -47,7 +47,7 @@ impl MemberThread {
     ) -> T {
         let (done, answer) = sync_channel(1);
         let longest = Arc::clone(&self.longest);
-        // How long a snapshot takes to write decides nothing.
+        // Wait for snapshots so that their write time cannot affect the simulation.
         let work: Work = Box::new(move |member| {
             let begun = Instant::now();
             let result = work(member);
@@ -57,10 +57,10 @@ impl MemberThread {
             done.send(result).unwrap();
         });
         self.work.as_ref().unwrap().send(work).unwrap();
-        answer.recv().expect("raft did not panic")
+        answer.recv().expect("Raft thread should not panic")
     }
 
-    /// The longest that a call has taken since this was asked last.
+    /// Returns the longest call duration and resets it.
     pub(super) fn take_longest(&self) -> Duration {
         Duration::from_nanos(self.longest.swap(0, Ordering::Relaxed))
     }
@@ -70,7 +70,7 @@ impl Drop for MemberThread {
     fn drop(&mut self) {
         self.work = None;
         if let Some(thread) = self.thread.take() {
-            // It has said itself why it panicked.
+            // The thread has already printed its panic message.
             let _ = thread.join();
         }
     }

@@ -1,5 +1,5 @@
-//! Large clusters on the simulation's network and clock, with nothing going wrong: what they cost the managers.
-//! All three managers and all agents are in this process. Sessions go as real ones do, but for TLS.
+//! Benchmarks manager load in large, fault-free simulated clusters. All three managers and all
+//! agents run in this process. Sessions use the real protocol without TLS.
 
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
@@ -19,44 +19,44 @@ use super::manager::Manager;
 use super::sessions::Meter;
 use super::{Sim, Time, node_id};
 
-/// Copies of the store that its memory is measured over.
+/// Number of store copies over which memory usage is averaged.
 const MEASURED: u64 = 4;
-/// Services of a stack, which has a network of its own.
+/// Services per stack. Each stack has its own network.
 const SERVICES: u64 = 10;
-/// Tasks of a service, which publishes a port.
+/// Replicas per service. Each service publishes a port.
 const REPLICAS: u64 = 20;
 const MANAGERS: u64 = 3;
-/// Between two messages to an agent: while the cluster is filled, and while a message is what counts.
+/// Interval between messages to an agent while the cluster is being populated.
 const FILLING: Duration = Duration::from_secs(2);
 const MEASURING: Duration = Duration::from_millis(20);
 
-/// What has started one more stack's tasks in a cluster that has many already.
+/// Cost of starting one more stack in a populated cluster, per task and agent.
 struct Cost {
-    /// What one agent is sent, and the managers' work for it, for each task.
+    /// Bytes sent to the agent. `nanos` is the manager time spent producing them.
     bytes: f64,
     nanos: f64,
-    /// All other work of the managers for it, which is what agents report and acknowledge above all.
+    /// All other manager time in nanoseconds, mostly for status reports and acknowledgements.
     rest: f64,
 }
 
-/// Both sizes, one beside the other: what a started task costs is to be the same.
-#[allow(clippy::print_stdout)] // a benchmark's figures
+/// Compares two cluster sizes. The per-agent cost of starting a task should be the same in both.
+#[allow(clippy::print_stdout)] // prints benchmark results
 pub fn run() {
     let [small, large] = [(500, 10_000), (5000, 100_000)].map(|(agents, tasks)| {
         let cost = measure(agents, tasks);
         println!();
         cost
     });
-    println!("a started task at 5,000 agents, beside 500 (<= 1.5):");
-    println!("  bytes to each agent                {:.2} x", large.bytes / small.bytes);
-    println!("  its session's work for each agent  {:.2} x", large.nanos / small.nanos);
-    println!("  all other work for each agent      {:.2} x", large.rest / small.rest);
+    println!("cost per started task, 5,000 agents vs. 500 (<= 1.5):");
+    println!("  bytes per agent         {:.2} x", large.bytes / small.bytes);
+    println!("  session work per agent  {:.2} x", large.nanos / small.nanos);
+    println!("  other work per agent    {:.2} x", large.rest / small.rest);
 }
 
 #[allow(clippy::print_stdout)]
 fn measure(agents: u64, tasks: u64) -> Cost {
     let mut sim = Sim::large(MANAGERS, agents);
-    // From the beginning: what so many agents know has no room here.
+    // Set the meter from the start: the cluster views of this many agents would not fit in memory.
     sim.world.meter = Some(Meter::off());
     sim.world.session_pause = FILLING;
     let begun = Instant::now();
@@ -69,8 +69,8 @@ fn measure(agents: u64, tasks: u64) -> Cost {
     let (begun, virtual_begin, before) = (Instant::now(), sim.world.now, sim.manager_work);
     sim.start(0..stacks, tasks);
     println!(
-        "{tasks} tasks of published services: all run after {:.1} s of the cluster's time; {:.1} s of work, \
-         {:.1} s of it the managers'",
+        "{tasks} tasks of published services: all running after {:.1} s simulated time; {:.1} s \
+         real time, {:.1} s of it in managers",
         (sim.world.now - virtual_begin).as_secs_f64(),
         begun.elapsed().as_secs_f64(),
         (sim.manager_work - before).as_secs_f64()
@@ -89,8 +89,8 @@ fn measure(agents: u64, tasks: u64) -> Cost {
             / (agents * started) as f64,
     };
     println!(
-        "{started} more: for each, {:.0} bytes and {:.2} us of work to each agent ({:.0} kB in {:.1} messages), \
-         and {:.2} us for the rest",
+        "{started} more tasks: per task and agent, {:.0} bytes and {:.2} us of session work \
+         (total per agent: {:.0} kB in {:.1} messages), {:.2} us of other work",
         cost.bytes,
         cost.nanos / 1000.0,
         meter.bytes as f64 / 1024.0 / agents as f64,
@@ -99,12 +99,12 @@ fn measure(agents: u64, tasks: u64) -> Cost {
     );
     let (bytes, encoded) = sim.bytes_of_store();
     println!(
-        "a manager's store: {:.2} kB in memory for each task, {:.0} bytes encoded",
+        "store size per task: {:.2} kB in memory, {:.0} bytes encoded",
         bytes as f64 / 1024.0 / tasks as f64,
         encoded as f64 / tasks as f64
     );
     let resting = sim.rest();
-    println!("at rest: {:.1} % of a core for the three managers", 100.0 * resting);
+    println!("idle: {:.1} % of a core for the three managers", 100.0 * resting);
     sim.restore();
     cost
 }
@@ -132,7 +132,7 @@ fn stack(number: u64) -> StackSpec {
             mode: Some(ServiceMode { mode: Some(service_mode::Mode::Replicated(replicated)) }),
             ports: vec![PortSpec {
                 target_port: 80,
-                published_port: u32::try_from(port).expect("there are ports enough"),
+                published_port: u32::try_from(port).expect("port should fit in u32"),
                 ..PortSpec::default()
             }],
             ..ServiceSpec::default()
@@ -151,7 +151,7 @@ fn stack(number: u64) -> StackSpec {
     }
 }
 
-/// Bytes of this process in memory.
+/// Returns the resident set size of this process in bytes.
 fn resident() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find(|line| line.starts_with("VmRSS:"));
@@ -170,18 +170,19 @@ impl Sim {
                 }
                 next_look = self.world.now + Duration::from_millis(100);
             }
-            assert!(self.world.now < end, "not in time: {} run", self.running_tasks());
+            assert!(self.world.now < end, "timed out with {} tasks running", self.running_tasks());
             self.next();
         }
     }
 
-    /// Deploys the stacks of those numbers, until so many tasks run in all.
+    /// Deploys the numbered stacks and runs until `tasks` tasks are running in total.
     fn start(&mut self, stacks: std::ops::Range<u64>, tasks: u64) {
         stacks.for_each(|number| self.deploy(&stack(number)));
         self.run_until(Duration::from_secs(3600), |sim| sim.running_tasks() as u64 == tasks);
     }
 
-    /// A while in which nothing happens; how much of the time the managers have worked.
+    /// Idles for ten simulated seconds and returns the fraction of that time for which the managers
+    /// were busy.
     fn rest(&mut self) -> f64 {
         let (begun, rest) = (self.manager_work, Duration::from_secs(10));
         let until = self.world.now + rest;
@@ -199,14 +200,15 @@ impl Sim {
         store.tasks().filter(|task| task.state() == TaskState::Running).count()
     }
 
-    /// What one more copy of the store takes in memory, made as a manager makes it from a snapshot,
-    /// and how long it is when it is encoded.
+    /// Returns the memory usage of a store restored from a snapshot and the encoded size of the
+    /// snapshot, in bytes.
     fn bytes_of_store(&self) -> (u64, usize) {
         let store = self.leader_store().unwrap();
         let snapshot = store.snapshot();
         let encoded = snapshot.encoded_len();
         let copy = || Store::restore(snapshot.clone()).unwrap();
-        // The first ones take what was free in this process; all are kept.
+        // The first copies use up memory that the allocator already holds. All copies are kept
+        // alive.
         let mut copies: Vec<Store> = (0..4).map(|_| copy()).collect();
         let before = resident();
         copies.extend((0..MEASURED).map(|_| copy()));
@@ -215,8 +217,8 @@ impl Sim {
         (bytes, encoded)
     }
 
-    /// How long it takes to make the store of a snapshot, and how long raft stands still on any manager while
-    /// one more joins, which is sent one.
+    /// Measures the time to restore a snapshot, and the longest Raft stall while a new manager
+    /// joins and receives a snapshot.
     #[allow(clippy::print_stdout)]
     fn restore(&mut self) {
         let snapshot = self.leader_store().unwrap().snapshot().encode_to_vec();
@@ -225,7 +227,7 @@ impl Sim {
         let restored = begun.elapsed();
         let catalog = Catalog::of(&store);
         println!(
-            "a store of {:.0} MB: restored in {:.2} s, its catalog made in {:.2} s",
+            "{:.0} MB store: restored in {:.2} s, catalog built in {:.2} s",
             snapshot.len() as f64 / 1e6,
             restored.as_secs_f64(),
             (begun.elapsed() - restored).as_secs_f64()
@@ -253,7 +255,8 @@ impl Sim {
         let newcomer = self.managers.get_mut(&host).unwrap().take_longest_pause();
         let others = self.managers.values_mut().map(Manager::take_longest_pause).max();
         println!(
-            "one more manager joins: raft stands still for {:.2} s there, {:.2} s on the others at the most",
+            "adding a manager: longest Raft stall {:.2} s on the new manager, {:.2} s on the \
+             others",
             newcomer.as_secs_f64(),
             others.unwrap_or_default().as_secs_f64()
         );

@@ -1,5 +1,5 @@
-//! What a leader tells its agents, as the real sessions do: one catalog for all of them, and a look at those
-//! alone that a commit has news for.
+//! Sends assignments from the simulated leader to its agents. As in the real dispatcher, sessions
+//! share one catalog, and only those affected by a commit are updated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -18,17 +18,17 @@ use shoal_proto::v1::{Assignments, ManagerMessage, Standing, Welcome};
 use super::{Time, World};
 
 pub(super) struct Feed {
-    /// Of the same commit.
+    /// The store, at the same commit as `catalog`.
     store: Store,
     catalog: Catalog,
     in_force: InForce,
-    /// Who is to be told something since the last look.
+    /// Nodes affected by changes since the last push.
     news: Audience,
     sessions: BTreeMap<u64, Told>,
     by_node: BTreeMap<NodeId, u64>,
-    /// Sessions that hold something back.
+    /// Sessions with deferred changes.
     holding: BTreeSet<u64>,
-    /// When sessions can take the next messages.
+    /// Earliest time of the next push.
     next_push: Time,
 }
 
@@ -38,26 +38,26 @@ struct Told {
     session: Session,
 }
 
-/// What sessions cost.
+/// Traffic and processing time of sessions.
 #[derive(Debug, Default)]
 pub(super) struct Meter {
     pub(super) bytes: u64,
     pub(super) messages: u64,
     pub(super) work: Duration,
-    /// Nothing is measured for now.
+    /// Whether traffic measurement is disabled.
     is_off: bool,
     buffer: Vec<u8>,
 }
 
 impl Meter {
-    /// One that measures nothing.
+    /// Returns a disabled meter.
     pub(super) fn off() -> Self {
         Self { is_off: true, ..Self::default() }
     }
 
     fn take(&mut self, message: &Assignments) {
         self.buffer.clear();
-        message.encode(&mut self.buffer).expect("it grows as it needs to");
+        message.encode(&mut self.buffer).expect("encoding into a Vec cannot fail");
         self.bytes += self.buffer.len() as u64;
         self.messages += 1;
     }
@@ -86,7 +86,7 @@ impl Feed {
         self.note(news);
     }
 
-    /// Commits were missed.
+    /// Rebuilds the catalog after missed commits.
     pub(super) fn begin_anew(&mut self, store: Store) {
         self.catalog = Catalog::of(&store);
         self.store = store;
@@ -103,7 +103,7 @@ impl Feed {
         self.sessions.contains_key(&id)
     }
 
-    /// Forgets the sessions that are over.
+    /// Removes the sessions for which `goes_on` returns `false`.
     pub(super) fn retain(&mut self, goes_on: impl Fn(u64) -> bool) {
         let Self { sessions, in_force, by_node, holding, .. } = self;
         sessions.retain(|id, told| {
@@ -142,7 +142,7 @@ impl Feed {
         world.send_down(id, first);
     }
 
-    /// Tells each agent what is new for it.
+    /// Sends pending changes to each affected agent.
     pub(super) fn push(&mut self, world: &mut World) {
         if world.now < self.next_push {
             return;
@@ -167,7 +167,7 @@ impl Feed {
                 None => drop(self.holding.remove(&id)),
             }
             let next = next.map(|next| encode(world, next));
-            // The network is the simulation's own.
+            // Exclude the simulated network from the measured time.
             if let Some(meter) = &mut world.meter {
                 meter.work += begun.elapsed();
             }
@@ -176,13 +176,13 @@ impl Feed {
     }
 }
 
-/// As a connection would, where that is measured.
+/// Builds the manager message. When metering, also encodes it as a real connection would.
 fn encode(world: &mut World, mut assignments: Assignments) -> ManagerMessage {
     if let Some(meter) = &mut world.meter {
         if !meter.is_off {
             meter.take(&assignments);
         }
-        // Thousands of agents in one process have no room for what they don't look at.
+        // Drop the unused shared data, which would not fit in memory for thousands of agents.
         assignments.shared = Vec::new();
     }
     ManagerMessage { message: Some(Message::Assignments(assignments)) }

@@ -1,4 +1,4 @@
-//! What several stacks use: networks and secrets that somebody makes, changes and removes at any time.
+//! Random operations on networks and secrets that are shared between stacks.
 
 use shoal_core::context::Context;
 use shoal_core::network;
@@ -22,7 +22,7 @@ fn secret(choice: &mut Rng) -> PayloadSpec {
     PayloadSpec { kind: SECRET.into(), name, ..PayloadSpec::default() }
 }
 
-/// Makes, changes or removes one of them; none when that can't be.
+/// Creates, updates or removes a random shared object. Returns `None` if the operation is rejected.
 pub(super) fn change(
     store: &Store,
     context: &mut Context<'_>,
@@ -51,7 +51,7 @@ pub(super) fn change(
     }
 }
 
-/// Some of a stack's services use what there is.
+/// Randomly attaches an existing shared network and secret to the stack's services.
 pub(super) fn use_some(store: &Store, spec: &mut StackSpec, choice: &mut Rng) {
     let network = store.network_by_name(&network_name(choice)).filter(|_| choice.chance(40));
     let secret = Some(secret(choice))

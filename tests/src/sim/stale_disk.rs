@@ -1,5 +1,6 @@
-//! A manager comes back with an older copy of its disk, while another one does not hear the leader. That one asks it for
-//! its vote, and it knows of nothing that stands against that. The leader goes on all the same.
+//! Scenario: a manager restarts from an outdated disk while another follower is partitioned from
+//! the leader. The follower requests its vote, and the restored manager has no record of a reason
+//! to refuse. The leader must keep its leadership.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,14 +12,14 @@ use shoal_proto::v1::StackSpec;
 
 use super::{HostId, Sim, Time};
 
-/// It comes back so often, at other moments between two questions for votes each time: few meet one before the leader's
-/// next word.
+/// Number of restarts, each timed differently. Only a few receive a vote request before the
+/// leader's next message.
 const TIMES: u64 = 100;
 
-/// Runs it.
+/// Runs the scenario.
 ///
 /// # Panics
-/// Another one leads afterwards, or something is lost.
+/// Panics if the leader changes or a write is lost.
 pub fn run() {
     let mut sim = Sim::large(3, 3);
     sim.run_until(Duration::from_secs(60), |sim| {
@@ -42,7 +43,7 @@ pub fn run() {
         sim.pass(Duration::from_millis(1200 + 43 * (time % 30)));
         assert_eq!(sim.leader(), (leader, term), "{}", sim.describe());
     }
-    assert!(sim.version_on(older) >= written, "it is not told what it lacks");
+    assert!(sim.version_on(older) >= written, "the restored manager did not catch up");
 }
 
 impl Sim {
@@ -51,21 +52,21 @@ impl Sim {
         self.run_until(time * 2, |sim| sim.world.now >= until);
     }
 
-    /// Who leads, in which term.
+    /// Returns the leader's host and term.
     fn leader(&self) -> (HostId, u64) {
         let leading =
             self.managers.values().find_map(|manager| match manager.published()?.leadership() {
                 Leadership::Leader { term } => Some((manager.host, term)),
                 Leadership::Follower { .. } => None,
             });
-        leading.expect("somebody leads")
+        leading.expect("cluster should have a leader")
     }
 
     fn version_on(&self, host: HostId) -> u64 {
         self.managers[&host].published().unwrap().store().version()
     }
 
-    /// Something for the log, which all managers get.
+    /// Proposes a log entry and allows time for it to replicate.
     fn write(&mut self, number: u64) {
         let stack = Stack {
             id: StackId::from_bits(number.into()),

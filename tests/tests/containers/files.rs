@@ -1,4 +1,4 @@
-//! Files that go into containers and come out of them.
+//! Tests for copying files into and out of containers.
 
 use std::fs;
 use std::io::Write;
@@ -11,7 +11,7 @@ use shoal_tests::{Agent, binary, skip, turn};
 use super::{inspect, start};
 
 #[test]
-fn files_go_in_and_out() {
+fn copies_files_in_and_out() {
     let _turn = turn();
     if skip() {
         return;
@@ -34,8 +34,8 @@ fn files_go_in_and_out() {
     let none = agent.ctl(&["cp", "box:/nowhere", &path("x")]);
     assert!(none.code == 1 && none.stderr.contains("/nowhere"), "{none:#?}");
     let none = agent.ctl(&["cp", &path("back"), "box:/no/such/folder/x"]);
-    assert!(none.code == 1 && none.stderr.contains("no folder"), "{none:#?}");
-    // A link to the host's root is the container's own root.
+    assert!(none.code == 1 && none.stderr.contains("does not exist in the container"), "{none:#?}");
+    // A symlink that points above the root resolves inside the container.
     agent.must(&["exec", "box", "ln", "-s", "/../../../../etc", "/srv/out"]);
     agent.must(&["cp", &path("back"), "box:/srv/out/planted"]);
     assert!(!std::path::Path::new("/etc/planted").exists());
@@ -43,7 +43,7 @@ fn files_go_in_and_out() {
     let changes = agent.must(&["diff", "box"]);
     assert!(changes.contains("A /srv/other\n") && changes.contains("C /etc\n"), "{changes}");
     agent.must(&["stop", "-t", "0", "box"]);
-    // One that does not run has its files too.
+    // Copying also works for a stopped container.
     agent.must(&["cp", &path("back"), "box:/srv/late"]);
     let archive = path("export.tar");
     agent.must(&["export", "-o", &archive, "box"]);
@@ -54,7 +54,7 @@ fn files_go_in_and_out() {
     assert_eq!(agent.must(&["exec", "box", "cat", "/srv/late"]), "content");
 }
 
-/// `ctl cp - TARGET` with this as standard input.
+/// Runs `ctl cp - TARGET` with `archive` on stdin.
 fn unpack(agent: &Agent, archive: &[u8], target: &str) -> std::process::Output {
     let mut child = Command::new(binary("ctl"))
         .args(["--host", &format!("unix://{}", agent.socket().display()), "cp", "-", target])
@@ -62,13 +62,13 @@ fn unpack(agent: &Agent, archive: &[u8], target: &str) -> std::process::Output {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    // One that has ended early says why.
+    // If ctl exits early, its stderr explains why.
     let _ = child.stdin.take().unwrap().write_all(archive);
     child.wait_with_output().unwrap()
 }
 
 #[test]
-fn files_of_every_kind_go_in_and_out() {
+fn copies_all_file_types() {
     let _turn = turn();
     if skip() {
         return;
@@ -81,7 +81,7 @@ fn files_of_every_kind_go_in_and_out() {
     let make = "mkdir -p /k/sub; cd /k; mkfifo pipe; mknod null c 1 3; mknod disk b 7 9; \
         echo text >file; ln file same; ln -s file link; ln -s /nowhere gone; chmod 6755 file";
     agent.must(&["exec", "box", "sh", "-c", make]);
-    // Archives have no sockets: they stay behind.
+    // Sockets are skipped because tar cannot store them.
     let pid = inspect(&agent, "box")["summary"]["state"]["pid"].clone();
     let _in_there = UnixListener::bind(format!("/proc/{pid}/root/k/socket")).unwrap();
     let kinds = "cd $0; stat -c '%n %F %a %t:%T' disk file gone link null pipe same; readlink link; \
@@ -93,26 +93,27 @@ fn files_of_every_kind_go_in_and_out() {
     agent.must(&["cp", "-a", "box:/k", &path("k")]);
     let seen = Command::new("/bin/busybox").args(["sh", "-c", kinds, &path("k")]).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&seen.stdout), wanted, "{seen:?}");
-    // Whoever finds the copy of an ordinary one gets no rights by it.
+    // Without -a, devices and setuid bits are dropped to prevent privilege escalation on the host.
     let plain = agent.ends(0, &["cp", "box:/k", &path("plain")]);
-    assert!(plain.stderr.contains("devices left out: 2"), "{plain:#?}");
+    assert!(plain.stderr.contains("devices skipped: 2"), "{plain:#?}");
     let plain = path("plain");
     let found =
         Command::new("find").args([&plain, "-type", "b,c", "-o", "-perm", "/7000"]).output();
     assert_eq!(found.unwrap().stdout, b"");
-    // Contents alone, to a folder that is not there yet.
+    // Copy only the contents, into a directory that does not exist yet.
     let _here = UnixListener::bind(here.join("k/socket")).unwrap();
     agent.must(&["cp", &path("k/."), "box:/new"]);
     agent.must(&["exec", "box", "test", "-d", "/new/sub"]);
     let seen = agent.must(&["exec", "box", "sh", "-c", kinds, "/new"]);
-    // There it opens nothing: 0, and 7 * 512 + 9. What leaves the container has it as it was.
+    // Inside the container the device is disabled as major 0, minor 7 * 512 + 9. Copying it out
+    // restores its numbers.
     assert_eq!(seen, wanted.replace("7:9", "0:e09"));
     agent.must(&["cp", "-a", "box:/new/disk", &path(".")]);
     let found = fs::metadata(path("disk")).unwrap().rdev();
     assert_eq!(found, fs::metadata(path("k/disk")).unwrap().rdev());
     agent.must(&["cp", &path("k/."), "box:/new"]);
     agent.ends(1, &["cp", &path("k/."), "box:/not/there"]);
-    // What is in the way is replaced, not written to: nobody reads from the pipe.
+    // An existing entry is replaced. Writing to the FIFO would block.
     agent.must(&["cp", &path("k/file"), "box:/new/pipe"]);
     assert_eq!(agent.must(&["exec", "box", "cat", "/new/pipe"]), "text\n");
     let archive = path("export.tar");
@@ -140,7 +141,7 @@ fn files_of_every_kind_go_in_and_out() {
 }
 
 #[test]
-fn a_file_that_an_archive_names_twice_is_there() {
+fn extracts_file_listed_twice_in_archive() {
     let _turn = turn();
     if skip() {
         return;
@@ -148,7 +149,7 @@ fn a_file_that_an_archive_names_twice_is_there() {
     let agent = start();
     agent.must(&["run", "-d", "--name", "box", "busybox", "sleep", "600"]);
     let _path = agent.file("twice", "text");
-    // The second is a link to the first.
+    // tar stores the second entry as a hard link to the first.
     let tar = Command::new("tar").arg("-cC").arg(agent.dir()).args(["twice", "twice"]).output();
     assert!(unpack(&agent, &tar.unwrap().stdout, "box:/tmp").status.success());
     assert_eq!(
@@ -158,7 +159,7 @@ fn a_file_that_an_archive_names_twice_is_there() {
 }
 
 #[test]
-fn a_container_that_does_not_run_has_its_mounts_for_a_copy() {
+fn copy_uses_mounts_of_stopped_container() {
     let _turn = turn();
     if skip() {
         return;
@@ -181,7 +182,7 @@ fn a_container_that_does_not_run_has_its_mounts_for_a_copy() {
     assert_eq!(fs::read_to_string(host.join("new")).unwrap(), "copied");
     assert!(agent.ends(1, &["cp", &file, "box:/ro/other"]).stderr.contains("Read-only"));
     agent.must(&["cp", "box:/ro/known", &back]);
-    // As in Docker, what is mounted is no part of the container.
+    // As in Docker, export and diff exclude mounts.
     let archive = agent.dir().join("export.tar").display().to_string();
     for _ in 0..2 {
         agent.must(&["export", "-o", &archive, "box"]);
@@ -201,7 +202,7 @@ fn a_container_that_does_not_run_has_its_mounts_for_a_copy() {
 }
 
 #[test]
-fn a_copy_goes_through_no_process_to_the_host() {
+fn copy_cannot_escape_through_proc_root() {
     let _turn = turn();
     if skip() {
         return;
@@ -226,13 +227,13 @@ fn a_copy_goes_through_no_process_to_the_host() {
             agent.must(&["exec", container, "sh", "-c", &link]);
             agent.ends(1, &["cp", &file, &format!("{container}:/way/marker")]);
             agent.ends(1, &["cp", "-L", &format!("{container}:/way"), &agent.file("x", "")]);
-            assert!(!marker.exists(), "{container}: written to the host by a link");
+            assert!(!marker.exists(), "{container}: written to the host through a symlink");
         }
     }
 }
 
 #[test]
-fn a_folder_with_a_long_name_is_copied_as_a_folder() {
+fn copies_directory_with_long_name() {
     let _turn = turn();
     if skip() {
         return;
@@ -246,7 +247,7 @@ fn a_folder_with_a_long_name_is_copied_as_a_folder() {
 }
 
 #[test]
-fn a_folder_whose_rights_alone_have_changed_is_a_change() {
+fn diff_reports_directory_mode_change() {
     let _turn = turn();
     if skip() {
         return;
@@ -260,7 +261,7 @@ fn a_folder_whose_rights_alone_have_changed_is_a_change() {
 }
 
 #[test]
-fn an_exec_makes_no_working_directory() {
+fn exec_does_not_create_working_directory() {
     let _turn = turn();
     if skip() {
         return;

@@ -1,4 +1,4 @@
-//! What was begun when a client goes, or when the agent is killed.
+//! Tests for operations interrupted by a client disconnect or an agent crash.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -23,7 +23,7 @@ pub(super) fn end(mut client: Child) {
 }
 
 #[test]
-fn what_a_client_has_begun_is_done_when_it_goes() {
+fn client_disconnect_leaves_no_partial_operation() {
     let _turn = turn();
     if skip() {
         return;
@@ -35,13 +35,13 @@ fn what_a_client_has_begun_is_done_when_it_goes() {
     let before = pid();
     let restart = spawn(&agent, &["restart", "web"]);
     let asked = || agent.ctl(&["logs", "web"]).stdout;
-    until("it is asked to end", asked, |log| log.contains("asked"));
+    until("the container receives the stop signal", asked, |log| log.contains("asked"));
     end(restart);
     let runs = || (state(&agent, "web"), pid());
-    until("it runs again", runs, |(state, pid)| state == "running" && *pid != before);
+    until("the container has restarted", runs, |(state, pid)| state == "running" && *pid != before);
     agent.must(&["rm", "-f", "web"]);
 
-    // An image whose client goes is not there with what has come of it: entries without an end.
+    // An interrupted import must not create a partial image. The archive lacks only its end marker.
     let mut entries = tar::Builder::new(Vec::new());
     for number in 0..8000 {
         let mut header = tar::Header::new_gnu();
@@ -60,7 +60,7 @@ fn what_a_client_has_begun_is_done_when_it_goes() {
     assert!(images.contains("hello") && !images.contains("part"), "{images}");
 }
 
-/// Makes its record what it is between a start and what is recorded of that.
+/// Rewrites the container's record as if the agent had crashed before recording the start.
 fn forget_start(agent: &Agent, id: &str) {
     let path = agent.dir().join("data/containers").join(id);
     let mut record = ContainerRecord::decode(&*fs::read(&path).unwrap()).unwrap();
@@ -70,7 +70,7 @@ fn forget_start(agent: &Agent, id: &str) {
 }
 
 #[test]
-fn a_run_goes_on_whose_agent_was_killed_before_it_was_recorded() {
+fn recovers_container_whose_start_was_not_recorded() {
     let _turn = turn();
     if skip() {
         return;
@@ -91,16 +91,16 @@ fn a_run_goes_on_whose_agent_was_killed_before_it_was_recorded() {
     forget_start(&agent, &short);
     fs::write(seen.join("end"), "").unwrap();
     let exit = agent.dir().join("run/containers").join(&short).join("exit");
-    until("the short one has ended", || exit.exists(), |ended| *ended);
+    until("the short-lived container has exited", || exit.exists(), |ended| *ended);
     agent.restart();
     assert_eq!(state(&agent, "long"), "running");
-    assert_eq!(inspect(&agent, "long")["summary"]["state"]["pid"], pid, "the same run");
+    assert_eq!(inspect(&agent, "long")["summary"]["state"]["pid"], pid, "the container should not have restarted");
     assert_eq!(agent.must(&["wait", "short"]), "7\n");
 }
 
-/// What is made while an agent starts is not taken for what one before it has left half way.
+/// Startup cleanup must not mistake new containers for leftovers of the previous agent.
 #[test]
-fn what_is_made_while_an_agent_starts_stays() {
+fn containers_created_during_agent_startup_survive() {
     let _turn = turn();
     if skip() {
         return;
@@ -113,7 +113,7 @@ fn what_is_made_while_an_agent_starts_stays() {
         let made = || {
             agent.ctl(&["run", "-d", "-v", "/data", "--name", &name, "busybox", "sleep", "1000"])
         };
-        until("the agent answers", made, |output| output.code == 0);
+        until("the agent responds", made, |output| output.code == 0);
     }
     std::thread::sleep(std::time::Duration::from_secs(1));
     for round in 0..4 {
@@ -121,9 +121,9 @@ fn what_is_made_while_an_agent_starts_stays() {
     }
 }
 
-/// Makes its record what it is when the agent is killed in the midst of its removal.
+/// Kills the agent while it is removing a container.
 #[test]
-fn a_removal_is_finished_by_the_next_agent() {
+fn removal_completes_after_agent_restart() {
     let _turn = turn();
     if skip() {
         return;
@@ -140,11 +140,11 @@ fn a_removal_is_finished_by_the_next_agent() {
         end(client);
         agent.restart();
         let left = || agent.must(&["ps", "-aq"]);
-        until("it is gone", left, |left| left.is_empty());
+        until("the container is removed", left, |left| left.is_empty());
     }
 }
 
-/// What there is to say of the container, also nothing.
+/// Returns the inspect output for `web`, whether or not the container exists.
 fn inspect_text(agent: &Agent) -> String {
     agent.ctl(&["inspect", "web"]).stdout
 }
@@ -153,7 +153,7 @@ fn signal(signal: &str, pid: &str) {
     assert!(Command::new("kill").args([signal, pid]).status().unwrap().success());
 }
 
-/// The process that a container's first one is a child of.
+/// Returns the PID of the shim, which is the parent of the container's init process.
 fn shim_of(pid: &serde_json::Value) -> String {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     status.lines().find_map(|line| line.strip_prefix("PPid:\t")).unwrap().to_owned()
@@ -164,7 +164,7 @@ fn shim(agent: &Agent, name: &str) -> String {
 }
 
 #[test]
-fn an_agent_begins_beside_shims_that_hang() {
+fn agent_starts_despite_hung_shims() {
     let _turn = turn();
     if skip() {
         return;
@@ -183,14 +183,14 @@ fn an_agent_begins_beside_shims_that_hang() {
     signal("-CONT", &hanging[0]);
     assert_eq!(agent.must(&["exec", "one", "echo", "up"]), "up\n");
     agent.must(&["rm", "-f", "two"]);
-    // Whoever is to reap it may take a while: what has ended has no command line.
+    // The shim may not have been reaped yet, but a zombie has an empty command line.
     let left = fs::read(format!("/proc/{}/cmdline", hanging[1])).unwrap_or_default();
-    assert_eq!(String::from_utf8_lossy(&left), "", "it would hang for ever");
+    assert_eq!(String::from_utf8_lossy(&left), "", "the hung shim should have been killed");
 }
 
-/// A shim that is killed takes its container along.
+/// Killing a shim also kills its container.
 #[test]
-fn an_end_that_nobody_has_seen_is_a_failure() {
+fn unrecorded_exit_counts_as_failure() {
     let _turn = turn();
     if skip() {
         return;
@@ -206,17 +206,17 @@ fn an_end_that_nobody_has_seen_is_a_failure() {
         signal("-KILL", &shim(&agent, name));
     }
     let ended = || ["once", "app_web.1"].map(|name| state(&agent, name));
-    until("they have ended", ended, |states| states.iter().all(|state| state == "exited"));
+    until("the containers have exited", ended, |states| states.iter().all(|state| state == "exited"));
     for name in ["once", "app_web.1"] {
         assert_eq!(inspect(&agent, name)["summary"]["state"]["exitCode"], 255, "{name}");
     }
     let restarts = || inspect(&agent, "again")["summary"]["state"]["restartCount"].clone();
-    until("it is started again", restarts, |count| *count == 1);
+    until("the container has restarted", restarts, |count| *count == 1);
 }
 
-/// Who follows a log is behind when its container ends and goes with all that it has.
+/// The log follower is lagging when the container exits and is removed with its log.
 #[test]
-fn a_follower_gets_the_last_lines_of_what_is_removed() {
+fn follower_receives_full_log_of_removed_container() {
     let _turn = turn();
     if skip() {
         return;
@@ -238,14 +238,14 @@ fn a_follower_gets_the_last_lines_of_what_is_removed() {
     assert_eq!(output.next().unwrap().unwrap(), "ready");
     signal("-STOP", &follower.id().to_string());
     agent.must(&["exec", "brief", "touch", "/go"]);
-    until("it is removed", || agent.must(&["ps", "-aq"]), String::is_empty);
+    until("the container is removed", || agent.must(&["ps", "-aq"]), String::is_empty);
     signal("-CONT", &follower.id().to_string());
     assert_eq!(output.map(Result::unwrap).count(), LINES);
     assert!(follower.wait().unwrap().success());
 }
 
 #[test]
-fn a_log_that_can_not_be_read_is_not_followed_for_ever() {
+fn following_unreadable_log_fails() {
     let _turn = turn();
     if skip() {
         return;
@@ -253,15 +253,15 @@ fn a_log_that_can_not_be_read_is_not_followed_for_ever() {
     let agent = start();
     let id = agent.must(&["run", "-d", "--name", "box", "busybox", "sleep", "1000"]);
     let log = agent.dir().join("data/logs").join(id.trim()).join("log");
-    // A folder can be opened, and not read from.
+    // A directory can be opened but not read.
     fs::remove_file(&log).unwrap();
     fs::create_dir(&log).unwrap();
     let refused = agent.ends(1, &["logs", "-f", "box"]);
-    assert!(refused.stderr.contains("the log can't be read"), "{refused:#?}");
+    assert!(refused.stderr.contains("cannot read the log"), "{refused:#?}");
 }
 
 #[test]
-fn a_log_that_outlasts_its_container_and_its_agent_takes_no_volume_along() {
+fn orphaned_log_cleanup_keeps_volumes() {
     let _turn = turn();
     if skip() {
         return;
@@ -272,7 +272,7 @@ fn a_log_that_outlasts_its_container_and_its_agent_takes_no_volume_along() {
     let kept = agent.must(&["volume", "ls", "-q"]);
     assert_eq!(kept.lines().count(), 1);
     agent.end("-9");
-    // As when somebody was still reading it.
+    // Simulate a log that was kept because a client was still reading it.
     let log = agent.dir().join("data/logs").join(id.trim());
     fs::create_dir_all(&log).unwrap();
     agent.restart();
@@ -281,7 +281,7 @@ fn a_log_that_outlasts_its_container_and_its_agent_takes_no_volume_along() {
 }
 
 #[test]
-fn a_copy_into_a_container_ends_with_it() {
+fn removing_container_aborts_incoming_copy() {
     let _turn = turn();
     if skip() {
         return;
@@ -299,22 +299,22 @@ fn a_copy_into_a_container_ends_with_it() {
     let mut copy = spawn(&agent, &["cp", "-", "box:/h"]);
     copy.stdin.as_ref().unwrap().write_all(first).unwrap();
     let files = || fs::read_dir(&share).unwrap().count();
-    until("it has begun", files, |count| *count == 1);
+    until("the copy has started", files, |count| *count == 1);
     agent.must(&["rm", "-f", "box"]);
-    // It may have ended by now.
+    // The client may already have exited.
     let _ = copy.stdin.take().unwrap().write_all(rest);
     assert!(!copy.wait().unwrap().success());
     assert_eq!(files(), 0);
 }
 
 #[test]
-fn the_next_agent_ends_none_that_has_outlived_a_signal_and_starts_none_that_was_stopped() {
+fn agent_restart_preserves_signaled_and_stopped_states() {
     let _turn = turn();
     if skip() {
         return;
     }
     let mut agent = start();
-    // A first process without a handler does not get it.
+    // PID 1 ignores a signal that it has no handler for.
     agent.must(&["run", "-d", "--name", "deaf", "--stop-timeout", "0", "busybox", "sleep", "1000"]);
     agent.must(&["kill", "-s", "TERM", "deaf"]);
     let needed = agent.file("needed", "");
@@ -339,12 +339,12 @@ fn the_next_agent_ends_none_that_has_outlived_a_signal_and_starts_none_that_was_
     fs::write(needed, "").unwrap();
     agent.end("-9");
     agent.restart();
-    until("it has gone through them", || state(&agent, "back"), |state| state == "running");
+    until("the agent has applied the restart policies", || state(&agent, "back"), |state| state == "running");
     assert_eq!(["deaf", "stopped"].map(|name| state(&agent, name)), ["running", "exited"]);
 }
 
 #[test]
-fn a_stop_has_its_time_and_its_signal_from_the_next_agent_too() {
+fn stop_keeps_timeout_and_signal_after_agent_restart() {
     let _turn = turn();
     if skip() {
         return;
@@ -376,7 +376,7 @@ fn a_stop_has_its_time_and_its_signal_from_the_next_agent_too() {
 }
 
 #[test]
-fn an_exec_hears_that_its_client_has_gone_or_is_cut_off() {
+fn exec_is_notified_of_client_disconnect() {
     let _turn = turn();
     if skip() {
         return;
@@ -386,13 +386,13 @@ fn an_exec_hears_that_its_client_has_gone_or_is_cut_off() {
     let has = |agent: &Agent, command: &str, wanted: bool| {
         until(command, || agent.must(&["top", "box"]), |all| all.contains(command) == wanted);
     };
-    // One that takes no signal has the end of its input.
+    // A process that ignores SIGHUP still gets EOF on stdin.
     let script = "trap '' HUP; $(echo cat) -u; touch /heard";
     let mut client = spawn(&agent, &["exec", "-i", "box", "sh", "-c", script]);
     let _still_open = client.stdin.take();
     has(&agent, "cat -u", true);
     end(client);
-    until("it has heard", || agent.ctl(&["exec", "box", "ls", "/heard"]).code, |code| *code == 0);
+    until("the exec has seen EOF", || agent.ctl(&["exec", "box", "ls", "/heard"]).code, |code| *code == 0);
 
     let client = spawn(&agent, &["exec", "box", "sleep", "500"]);
     has(&agent, "sleep 500", true);
@@ -403,7 +403,7 @@ fn an_exec_hears_that_its_client_has_gone_or_is_cut_off() {
 }
 
 #[test]
-fn a_containers_input_ends_while_an_exec_goes_on() {
+fn container_stdin_closes_while_exec_is_running() {
     let _turn = turn();
     if skip() {
         return;
@@ -411,17 +411,17 @@ fn a_containers_input_ends_while_an_exec_goes_on() {
     let agent = start();
     let mut client = spawn(&agent, &["run", "-i", "--name", "box", "busybox", "cat"]);
     let top = || agent.ctl(&["top", "box"]).stdout;
-    until("it runs", top, |all| all.contains("cat"));
+    until("the container is running", top, |all| all.contains("cat"));
     let other = spawn(&agent, &["exec", "box", "sleep", "500"]);
     until("the exec runs", top, |all| all.contains("sleep 500"));
     drop(client.stdin.take());
-    until("it has ended", || state(&agent, "box"), |state| state == "exited");
+    until("the container has exited", || state(&agent, "box"), |state| state == "exited");
     assert!(client.wait().unwrap().success());
     end(other);
 }
 
 #[test]
-fn no_log_stays_open_beyond_its_follower_or_its_task() {
+fn log_is_closed_when_follower_or_task_exits() {
     let _turn = turn();
     if skip() {
         return;
@@ -444,19 +444,19 @@ fn no_log_stays_open_beyond_its_follower_or_its_task() {
         all.flat_map(|one| fs::read_link(one.path())).any(|file| file.starts_with(&logs))
     };
     let follower = spawn(&agent, &["service", "logs", "-f", "web"]);
-    until("it is read", is_open, |is| *is);
+    until("the log is open", is_open, |is| *is);
     end(follower);
-    until("it is closed", is_open, |is| !is);
+    until("the log is closed", is_open, |is| !is);
     let follower = spawn(&agent, &["service", "logs", "-f", "web"]);
-    until("it is read again", is_open, |is| *is);
+    until("the log is open again", is_open, |is| *is);
     agent.must(&["service", "scale", "web=0"]);
-    until("it has gone", || agent.must(&["ps", "-aq"]), String::is_empty);
-    until("it is closed with its task", is_open, |is| !is);
+    until("the container is removed", || agent.must(&["ps", "-aq"]), String::is_empty);
+    until("the log is closed after the task is removed", is_open, |is| !is);
     end(follower);
 }
 
 #[test]
-fn a_removal_by_force_waits_for_no_stop() {
+fn forced_removal_does_not_wait_for_pending_stop() {
     let _turn = turn();
     if skip() {
         return;
@@ -466,11 +466,11 @@ fn a_removal_by_force_waits_for_no_stop() {
     let log = || agent.ctl(&["logs", "web"]).stdout;
     for command in ["stop", "restart"] {
         agent.must(&["run", "-d", "--name", "web", "busybox", "sh", "-c", script]);
-        until("it is up", log, |log| log.contains("up"));
+        until("the container has started", log, |log| log.contains("up"));
         let patient = spawn(&agent, &[command, "-t", "100", "web"]);
-        until("it is asked to end", log, |log| log.contains("asked"));
+        until("the container receives the stop signal", log, |log| log.contains("asked"));
         let forced = spawn(&agent, &["rm", "-f", "web"]);
-        until("it has gone", || agent.must(&["ps", "-aq"]), String::is_empty);
+        until("the container is removed", || agent.must(&["ps", "-aq"]), String::is_empty);
         [patient, forced].into_iter().for_each(end);
     }
     let starts = agent.must(&["events", "--since", "1h", "--until", "0s", "-f", "event=start"]);

@@ -1,4 +1,4 @@
-//! What a container gets of the kernel when it asks: cgroups, swap, mounts that propagate, tunnels.
+//! Tests for kernel features in containers: cgroups, swap, mount propagation and TUN/TAP devices.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use shoal_tests::{Agent, Mounted, cgroup, skip, turn};
 
 use super::{inspect, run, start};
 
-/// Starts `box`; returns its id and its first process.
+/// Starts the container `box` and returns its ID and init PID.
 fn sleeper(agent: &Agent, options: &[&str]) -> (String, u64) {
     let args = [&["run", "-d", "--name", "box"], options, &["busybox", "sleep", "1000"]];
     let id = agent.must(&args.concat()).trim().to_owned();
@@ -16,7 +16,7 @@ fn sleeper(agent: &Agent, options: &[&str]) -> (String, u64) {
 }
 
 #[test]
-fn cgroups_of_a_containers_own_keep_no_exec_out_and_go_with_it() {
+fn nested_cgroups_allow_exec_and_are_removed() {
     let _turn = turn();
     if skip() {
         return;
@@ -24,12 +24,12 @@ fn cgroups_of_a_containers_own_keep_no_exec_out_and_go_with_it() {
     let agent = start();
     let (id, pid) = sleeper(&agent, &[]);
     let groups = agent.cgroups().into_iter().map(|all| all.join(&id));
-    // A new cpuset of v1 has no processor.
+    // Skip the v1 cpuset hierarchy, where a new cgroup has no CPUs.
     let takes_one =
         |group: &PathBuf| group.exists() && !group.join("cpuset.effective_cpus").exists();
     let groups: Vec<_> = groups.filter(takes_one).collect();
     assert!(!groups.is_empty());
-    // As systemd does: with v2 no process may be where controllers are handed down.
+    // Mimic systemd. In cgroup v2, a cgroup that delegates controllers cannot contain processes.
     for group in &groups {
         fs::create_dir_all(group.join("init.scope/deeper")).unwrap();
         fs::write(group.join("init.scope/cgroup.procs"), pid.to_string()).unwrap();
@@ -41,11 +41,11 @@ fn cgroups_of_a_containers_own_keep_no_exec_out_and_go_with_it() {
     agent.must(&["exec", "box", "true"]);
     agent.must(&["rm", "-f", "box"]);
     let left = || groups.iter().filter(|group| group.exists()).collect::<Vec<_>>();
-    shoal_tests::until("its groups have gone", left, Vec::is_empty);
+    shoal_tests::until("the container's cgroups are removed", left, Vec::is_empty);
 }
 
 #[test]
-fn a_limit_of_memory_allows_as_much_swap() {
+fn swap_limit_defaults_to_memory_limit() {
     let _turn = turn();
     if skip() {
         return;
@@ -57,7 +57,7 @@ fn a_limit_of_memory_allows_as_much_swap() {
 }
 
 #[test]
-fn mounts_propagate_as_asked() {
+fn honors_mount_propagation_modes() {
     let _turn = turn();
     if skip() {
         return;
@@ -85,7 +85,7 @@ fn mounts_propagate_as_asked() {
 }
 
 #[test]
-fn who_administers_his_network_opens_tunnels() {
+fn net_admin_allows_creating_tap_devices() {
     let _turn = turn();
     if skip() {
         return;

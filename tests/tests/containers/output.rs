@@ -1,4 +1,4 @@
-//! Who is attached to a container gets all that it writes, or is told that he has not.
+//! An attached client either receives all container output or is notified that output was lost.
 
 use std::fs;
 use std::io::Read;
@@ -15,9 +15,9 @@ pub(super) fn spawn(agent: &Agent, args: &[&str]) -> Child {
     ctl.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
-/// As `ctl run db dump | ssh backup`, where that asks for a password.
+/// Simulates `ctl run db dump | ssh backup` while ssh prompts for a password.
 #[test]
-fn who_runs_a_container_gets_all_of_its_output_however_long_he_waits() {
+fn run_delivers_all_output_to_stalled_reader() {
     let _turn = turn();
     if skip() {
         return;
@@ -53,20 +53,20 @@ fn who_runs_a_container_gets_all_of_its_output_however_long_he_waits() {
         "/dev/zero",
     ]);
     let onlooker = spawn(&agent, &["attach", "loud"]);
-    // Longer than an onlooker is waited for.
+    // Longer than the slow-reader timeout of `attach`.
     std::thread::sleep(std::time::Duration::from_secs(15));
     agent.must(&["kill", "killed", "loud"]);
     let [large, killed, onlooker] =
         [large, killed, onlooker].map(|one| one.wait_with_output().unwrap());
     assert_eq!((large.status.code(), large.stdout.len()), (Some(0), 30_000_000));
     assert_eq!(killed.status.code(), Some(137));
-    // On a busy host it may not have been behind for so long yet.
+    // On a busy host, the timeout may not have elapsed yet.
     let is_told = String::from_utf8_lossy(&onlooker.stderr).contains("too slowly");
     assert!(is_told || onlooker.status.code() == Some(137), "{:?}", onlooker.status);
 }
 
 #[test]
-fn output_goes_on_after_the_agent_unless_the_log_has_rotated_past_it() {
+fn output_resumes_after_agent_restart_unless_log_rotated() {
     let _turn = turn();
     if skip() {
         return;
@@ -75,7 +75,7 @@ fn output_goes_on_after_the_agent_unless_the_log_has_rotated_past_it() {
     let seen = agent.dir().join("seen");
     fs::create_dir(&seen).unwrap();
     let mount = format!("{}:/seen", seen.display());
-    // The log has room for some 50 lines.
+    // The log holds about 50 lines.
     let run = |name: &str, last: u32| {
         let script = format!(
             "seq 1000 1999; until test -e /seen/go; do sleep 0.1; done; seq 2000 {last}; printf end; touch /seen/{name}"
@@ -90,7 +90,7 @@ fn output_goes_on_after_the_agent_unless_the_log_has_rotated_past_it() {
     agent.end("-9");
     fs::write(seen.join("go"), "").unwrap();
     let have_ended = || ["few", "many"].iter().all(|name| seen.join(name).exists());
-    until("they have written all", have_ended, |ended| *ended);
+    until("both containers have finished writing", have_ended, |ended| *ended);
     agent.restart();
     let [few, many] = clients.map(|client| client.wait_with_output().unwrap());
     assert_eq!((few.status.code(), &few.stdout[..]), (Some(0), &b"2000\n2001\n2002\nend"[..]));
@@ -98,7 +98,7 @@ fn output_goes_on_after_the_agent_unless_the_log_has_rotated_past_it() {
     assert!(many.stdout.ends_with(b"2999\nend"), "{many:?}");
 }
 
-/// For a container's log.
+/// Mounts a small tmpfs on the container's log directory.
 fn small_disk(agent: &Agent, name: &str) -> Mounted {
     let log = agent.must(&["inspect", "-f", "{{.LogPath}}", name]);
     let disk = Mounted(Path::new(log.trim()).parent().unwrap().to_owned());
@@ -114,7 +114,7 @@ fn grow(disk: &Mounted) {
 }
 
 #[test]
-fn a_log_whose_last_lines_found_no_space_says_so() {
+fn logs_report_lines_lost_to_full_disk() {
     let _turn = turn();
     if skip() {
         return;
@@ -133,7 +133,7 @@ fn a_log_whose_last_lines_found_no_space_says_so() {
 }
 
 #[test]
-fn a_run_that_begins_on_a_full_disk_tells_of_the_last_ones_loss_when_there_is_room() {
+fn log_loss_of_previous_run_is_reported_once_space_is_free() {
     let _turn = turn();
     if skip() {
         return;
@@ -153,7 +153,7 @@ fn a_run_that_begins_on_a_full_disk_tells_of_the_last_ones_loss_when_there_is_ro
 }
 
 #[test]
-fn a_terminal_that_was_closed_is_read_when_it_is_opened_again() {
+fn output_is_captured_after_terminal_is_reopened() {
     let _turn = turn();
     if skip() {
         return;
@@ -170,7 +170,7 @@ fn a_terminal_that_was_closed_is_read_when_it_is_opened_again() {
 }
 
 #[test]
-fn a_paused_container_is_not_started_and_waited_for() {
+fn start_attach_rejects_paused_container() {
     let _turn = turn();
     if skip() {
         return;

@@ -1,4 +1,4 @@
-//! What is asked of a container while it restarts.
+//! Tests for requests that arrive while a container is restarting.
 
 use std::cell::RefCell;
 use std::fs;
@@ -12,7 +12,8 @@ use shoal_tests::{Agent, skip, turn, until};
 use super::interrupted::{end, spawn};
 use super::{start, state};
 
-/// An agent whose container `web` is being started by its policy, for as long as `seen/held` is there.
+/// Returns an agent whose container `web` is blocked in an automatic restart until `seen/held` is
+/// removed.
 fn with_a_held_restart() -> Agent {
     let agent = with_a_hook();
     fs::write(agent.dir().join("seen/end"), "").unwrap();
@@ -21,10 +22,11 @@ fn with_a_held_restart() -> Agent {
 }
 
 fn until_held(agent: &Agent) {
-    until("it is started again", || agent.dir().join("seen/held").exists(), |is_held| *is_held);
+    until("the restart is blocked in the hook", || agent.dir().join("seen/held").exists(), |is_held| *is_held);
 }
 
-/// An agent whose container `web` runs until there is `seen/end`; its next start is held.
+/// Returns an agent whose container `web` runs until `seen/end` exists. A post-start hook blocks
+/// its next start.
 fn with_a_hook() -> Agent {
     let mut agent = start();
     let seen = agent.dir().join("seen");
@@ -34,7 +36,7 @@ fn with_a_hook() -> Agent {
         ["create", "--name=web", "--restart=always", &mount, "busybox", "sh", "-c", script];
     let path = agent.dir().join("data/containers").join(agent.must(&create).trim());
     agent.must(&["start", "web"]);
-    // Only the API gives a single container a hook.
+    // The CLI cannot set hooks on a standalone container, so edit its record.
     agent.end("-9");
     let mut record = ContainerRecord::decode(&*fs::read(&path).unwrap()).unwrap();
     let hold =
@@ -48,7 +50,7 @@ fn with_a_hook() -> Agent {
 }
 
 #[test]
-fn what_is_changed_while_a_policy_starts_a_container_holds_for_that_run() {
+fn changes_during_automatic_restart_apply_to_new_run() {
     let _turn = turn();
     if skip() {
         return;
@@ -57,31 +59,31 @@ fn what_is_changed_while_a_policy_starts_a_container_holds_for_that_run() {
     let changes =
         [["update", "--pids-limit", "77", "web"], ["network", "disconnect", "bridge", "web"]];
     let changes = changes.map(|change| spawn(&agent, &change));
-    // Nothing tells that they wait.
+    // Sleep because queued requests cannot be observed.
     std::thread::sleep(Duration::from_secs(1));
     fs::remove_file(agent.dir().join("seen/held")).unwrap();
     assert_eq!(changes.map(|mut change| change.wait().unwrap().success()), [true; 2]);
-    until("it runs", || state(&agent, "web"), |state| state == "running");
+    until("the container is running", || state(&agent, "web"), |state| state == "running");
     let script =
         "ls /sys/class/net; cat /sys/fs/cgroup/pids.max || cat /sys/fs/cgroup/pids/pids.max";
     assert_eq!(agent.must(&["exec", "web", "sh", "-c", script]), "lo\n77\n");
 }
 
 #[test]
-fn a_start_by_policy_that_hangs_ends_with_a_stop() {
+fn stop_aborts_hung_automatic_restart() {
     let _turn = turn();
     if skip() {
         return;
     }
     let agent = with_a_held_restart();
     let stop = spawn(&agent, &["stop", "-t", "0", "web"]);
-    until("it has ended", || state(&agent, "web"), |state| state == "exited");
+    until("the container has exited", || state(&agent, "web"), |state| state == "exited");
     end(stop);
     agent.must(&["rm", "web"]);
 }
 
 #[test]
-fn a_policy_that_is_taken_away_between_two_runs_starts_no_other() {
+fn removing_restart_policy_cancels_pending_restart() {
     let _turn = turn();
     if skip() {
         return;
@@ -91,17 +93,17 @@ fn a_policy_that_is_taken_away_between_two_runs_starts_no_other() {
     let restarts = || {
         agent.must(&["inspect", "-f", "{{.RestartCount}}", "web"]).trim().parse::<u32>().unwrap()
     };
-    until("it waits for long", restarts, |count| *count >= 4);
-    until("it has ended", || state(&agent, "web"), |state| state == "restarting");
+    until("the restart backoff has grown", restarts, |count| *count >= 4);
+    until("the container has exited", || state(&agent, "web"), |state| state == "restarting");
     agent.must(&["update", "--restart=no", "web"]);
     let before = restarts();
-    until("it is over", || state(&agent, "web"), |state| state == "exited");
+    until("the pending restart is cancelled", || state(&agent, "web"), |state| state == "exited");
     assert_eq!(restarts(), before);
     agent.ends(1, &["start", "-a", "web"]);
 }
 
 #[test]
-fn a_removal_without_volumes_keeps_them_while_a_restart_waits() {
+fn rm_during_restart_keeps_volumes() {
     let _turn = turn();
     if skip() {
         return;
@@ -111,9 +113,9 @@ fn a_removal_without_volumes_keeps_them_while_a_restart_waits() {
     let log = || agent.must(&["logs", "web"]);
     for kept in 1..=3 {
         agent.must(&["run", "-d", "--rm", "--name=web", "-v/data", "busybox", "sh", "-c", script]);
-        until("it is ready", log, |log| log.contains("ready"));
+        until("the container is ready", log, |log| log.contains("ready"));
         let restart = spawn(&agent, &["restart", "-t60", "web"]);
-        until("it is asked to end", log, |log| log.contains("asked"));
+        until("the container receives SIGTERM", log, |log| log.contains("asked"));
         agent.must(&["rm", "-f", "web"]);
         end(restart);
         assert_eq!(agent.must(&["volume", "ls", "-q"]).lines().count(), kept);
@@ -121,7 +123,7 @@ fn a_removal_without_volumes_keeps_them_while_a_restart_waits() {
 }
 
 #[test]
-fn what_was_said_of_a_container_outlasts_a_power_cut_that_empties_its_record() {
+fn user_changes_survive_record_truncated_by_power_loss() {
     let _turn = turn();
     if skip() {
         return;
@@ -141,7 +143,7 @@ fn what_was_said_of_a_container_outlasts_a_power_cut_that_empties_its_record() {
 }
 
 #[test]
-fn a_later_end_goes_before_a_restart_or_stop_that_waits() {
+fn kill_or_shorter_stop_preempts_pending_stop_or_restart() {
     let _turn = turn();
     if skip() {
         return;
@@ -152,12 +154,12 @@ fn a_later_end_goes_before_a_restart_or_stop_that_waits() {
     for first in ["restart", "stop"] {
         for later in [&["kill", "web"][..], &["stop", "-t0", "web"]] {
             agent.must(&["run", "-d", "--name=web", "busybox", "sh", "-c", script]);
-            until("it is ready", log, |log| log.contains("ready"));
+            until("the container is ready", log, |log| log.contains("ready"));
             let waiting = RefCell::new(spawn(&agent, &[first, "-t600", "web"]));
-            until("it is asked to end", log, |log| log.contains("asked"));
+            until("the container receives SIGTERM", log, |log| log.contains("asked"));
             let later = spawn(&agent, later);
             until(
-                "the first is over",
+                "the first request returns",
                 || waiting.borrow_mut().try_wait().unwrap(),
                 Option::is_some,
             );
@@ -170,7 +172,7 @@ fn a_later_end_goes_before_a_restart_or_stop_that_waits() {
 }
 
 #[test]
-fn a_kill_ends_a_start_by_hand_and_those_that_wait_behind_it() {
+fn kill_aborts_manual_start_and_queued_starts() {
     let _turn = turn();
     if skip() {
         return;
@@ -179,18 +181,18 @@ fn a_kill_ends_a_start_by_hand_and_those_that_wait_behind_it() {
     let first = spawn(&agent, &["restart", "-t0", "web"]);
     until_held(&agent);
     let waiting = [&["restart", "-t0", "web"][..], &["start", "web"]].map(|ask| spawn(&agent, ask));
-    // Nothing tells that they wait.
+    // Sleep because queued requests cannot be observed.
     std::thread::sleep(Duration::from_secs(2));
     agent.must(&["kill", "web"]);
     fs::remove_file(agent.dir().join("seen/held")).unwrap();
     assert_eq!(waiting.map(|mut start| start.wait().unwrap().success()), [false; 2]);
     end(first);
     assert_eq!(state(&agent, "web"), "exited");
-    assert!(!agent.dir().join("seen/held").exists(), "it was started once more");
+    assert!(!agent.dir().join("seen/held").exists(), "a queued start ran after the kill");
 }
 
 #[test]
-fn the_command_of_one_that_is_killed_on_its_way_up_never_runs() {
+fn container_killed_while_starting_never_runs_command() {
     let _turn = turn();
     if skip() {
         return;
@@ -201,12 +203,12 @@ fn the_command_of_one_that_is_killed_on_its_way_up_never_runs() {
         let script = "test -e /big && touch /seen/ran; head -c 60000000 /dev/zero >/big";
         let mount = format!("-v{}:/seen", seen.display());
         agent.must(&["run", "--name=web", &mount, "busybox", "sh", "-c", script]);
-        // A start waits for an export, which waits for its reader.
+        // An export with a stalled reader blocks the start.
         let mut export = super::output::spawn(&agent, &["export", "web"]);
         export.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
         let asked = ["start", "kill"].map(|ask| {
             let client = spawn(&agent, &[ask, "web"]);
-            // Nothing tells that it waits.
+            // Sleep because queued requests cannot be observed.
             std::thread::sleep(Duration::from_secs(2));
             client
         });
@@ -224,7 +226,7 @@ fn the_command_of_one_that_is_killed_on_its_way_up_never_runs() {
 }
 
 #[test]
-fn no_hook_holds_up_a_stop_or_a_removal() {
+fn hook_does_not_block_stop_or_removal() {
     let _turn = turn();
     if skip() {
         return;
@@ -232,14 +234,14 @@ fn no_hook_holds_up_a_stop_or_a_removal() {
     for ask in [["stop", "-t1", "web"], ["rm", "-f", "web"]] {
         let agent = with_a_held_restart();
         let asked = std::cell::RefCell::new(spawn(&agent, &ask));
-        let ended = until("it returns", || asked.borrow_mut().try_wait().unwrap(), Option::is_some);
+        let ended = until("the request returns", || asked.borrow_mut().try_wait().unwrap(), Option::is_some);
         assert!(ended.unwrap().success(), "{ask:?}");
         assert_eq!(agent.must(&["ps", "-q"]), "", "{ask:?}");
     }
 }
 
 #[test]
-fn one_that_goes_with_its_end_does_so_when_its_restart_fails() {
+fn auto_remove_applies_when_restart_fails() {
     let _turn = turn();
     if skip() {
         return;
@@ -252,16 +254,16 @@ fn one_that_goes_with_its_end_does_so_when_its_restart_fails() {
 }
 
 #[test]
-fn an_image_made_between_two_runs_has_nothing_of_the_next() {
+fn commit_between_restarts_excludes_next_run() {
     let _turn = turn();
     if skip() {
         return;
     }
     let agent = start();
-    // What is read between the two takes its time.
+    // The large file /m delays the commit between reading /a and /z.
     let script = "echo >>/a; cp /a /z; [ -e /m ] || head -c 50000000 /dev/urandom >/m";
     agent.must(&["run", "-d", "--name=web", "--restart=always", "busybox", "sh", "-c", script]);
-    until("it has ended", || state(&agent, "web"), |state| state == "restarting");
+    until("the container has exited", || state(&agent, "web"), |state| state == "restarting");
     agent.must(&["commit", "web", "made"]);
     agent.must(&["run", "--rm", "made", "sh", "-c", "[ $(wc -l </z) -le $(wc -l </a) ]"]);
 }

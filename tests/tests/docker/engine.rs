@@ -1,6 +1,6 @@
-//! Docker and Shoal, by what people type.
+//! Runs shell commands against the Docker or Shoal CLI.
 
-#![allow(clippy::print_stderr)] // why it is skipped
+#![allow(clippy::print_stderr)] // Prints the reason for a skip.
 
 use std::fmt;
 use std::fs;
@@ -12,14 +12,15 @@ use std::time::{Duration, Instant};
 use shoal_tests::{Host, patience};
 
 const HELPERS: &str = include_str!("case.sh");
-/// Seconds for one case.
+/// Timeout per case, in seconds.
 const LIMIT: u32 = 60;
-/// As the daemon's own: the part for Kubernetes takes its time.
+/// containerd configuration. Like dockerd's default, it disables the CRI plugin, which is slow to
+/// start.
 const CONTAINERD: &str = "version = 2\ndisabled_plugins = [\"io.containerd.grpc.v1.cri\"]\n";
-/// For the daemon to answer.
+/// Time to wait for dockerd to respond after starting.
 const START: Duration = Duration::from_secs(30);
 
-/// What came of commands.
+/// The exit code, output and duration of a test case.
 #[derive(Debug)]
 pub(super) struct Answer {
     pub(super) code: Option<i32>,
@@ -29,17 +30,18 @@ pub(super) struct Answer {
 }
 
 impl Answer {
-    /// Whether exit code and output are those of another.
+    /// Returns whether the exit code and stdout equal those of `other`.
     pub(super) fn is_as(&self, other: &Self) -> bool {
         (self.code, &self.out) == (other.code, &other.out)
     }
 
-    /// Whether a shell could not read the commands: then two engines are alike without having been asked anything.
+    /// Returns whether the shell rejected the commands, in which case both engines would match
+    /// without being tested.
     pub(super) fn is_misspelt(&self) -> bool {
         self.err.contains("syntax error") || self.err.contains("command not found")
     }
 
-    /// One that was given before.
+    /// Creates a result from cached values.
     pub(super) fn known(code: i32, out: String) -> Self {
         Self { code: Some(code), out, err: String::new(), took: Duration::ZERO }
     }
@@ -51,13 +53,13 @@ impl fmt::Display for Answer {
     }
 }
 
-/// One that commands are run on.
+/// A container engine under test.
 pub(super) struct Engine {
     dir: PathBuf,
 }
 
 impl Engine {
-    /// `command`: what stands for `docker`.
+    /// Creates an engine whose CLI is invoked as `command`.
     pub(super) fn new(dir: &Path, command: &str) -> Self {
         fs::create_dir_all(dir).unwrap();
         let program = dir.join("x");
@@ -66,12 +68,12 @@ impl Engine {
         Self { dir: dir.to_owned() }
     }
 
-    /// What is called in place of `docker`.
+    /// Returns the path of the wrapper script that cases call instead of `docker`.
     pub(super) fn program(&self) -> PathBuf {
         self.dir.join("x")
     }
 
-    /// Runs commands of bash in an empty folder.
+    /// Runs bash commands in an empty directory.
     pub(super) fn run(&self, commands: &str) -> Answer {
         let (folder, home) = (self.dir.join("case"), self.dir.join("home"));
         let _ = fs::remove_dir_all(&folder);
@@ -95,39 +97,41 @@ impl Engine {
         }
     }
 
-    /// The same, and takes away what they leave.
+    /// Runs a case and removes the resources it leaves behind.
     pub(super) fn answer(&self, name: &str, commands: &str) -> Answer {
         let answer = self.run(commands);
         self.run("tidy");
         if patience() > 1 {
-            // An emulated machine takes its time: somebody may look on.
+            // Print progress on slow, emulated machines.
             eprintln!("{:.0} s: {name} ({})", answer.took.as_secs_f32(), self.dir.display());
         }
         answer
     }
 }
 
-/// A daemon on a host of its own.
+/// A Docker daemon on an isolated host.
 pub(super) struct Docker {
     pub(super) host: Host,
     dir: tempfile::TempDir,
     daemon: Child,
-    /// Of its containers.
+    /// Parent cgroup of the daemon's containers.
     cgroup: String,
 }
 
 impl Docker {
-    /// None, with a word, where it is not installed or can't run. See [`super`] for when that is a failure.
+    /// Starts the daemon, or prints a reason and returns `None` if Docker is unavailable. See
+    /// [`super`] for when this is a failure.
     pub(super) fn start() -> Option<Self> {
         let programs = ["/usr/bin/docker", "/usr/sbin/dockerd"];
         if let Some(lack) = programs.iter().find(|path| !Path::new(path).exists()) {
-            return lacking(&format!("there is no {lack} to compare with (package docker.io)"));
+            return lacking(&format!("{lack} not found; install the docker.io package"));
         }
         let host = Host::new();
         let dir = tempfile::Builder::new().prefix("shoal-docker-").tempdir().unwrap();
         let cgroup = dir.path().file_name().unwrap_or_default().display().to_string();
         fs::write(dir.path().join("containerd.toml"), CONTAINERD).unwrap();
-        // Its own /run: there may be another daemon. Its own containerd, for which it would wait 15 s at the most.
+        // Use a private /run in case another daemon is running. Start containerd separately,
+        // because dockerd waits only 15 seconds for one that it manages.
         let script = format!(
             "mount --make-rshared / && mount -t tmpfs none /run || exit
              containerd --config {0}/containerd.toml --root {0}/containerd --state {0}/state --address {0}/containerd.sock &
@@ -147,7 +151,7 @@ impl Docker {
             if begun.elapsed() > START * patience() {
                 let log = fs::read_to_string(docker.dir.path().join("log")).unwrap_or_default();
                 let last = log.lines().last().unwrap_or_default();
-                return lacking(&format!("Docker does not run here: {last}"));
+                return lacking(&format!("Docker failed to start: {last}"));
             }
             std::thread::sleep(Duration::from_millis(200));
         }

@@ -1,4 +1,4 @@
-//! Docker's answers, kept for where it can't be waited for: on an emulated machine it takes an hour.
+//! Caches Docker's results, which take an hour to produce on an emulated machine.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,10 +7,10 @@ use std::path::PathBuf;
 use super::Case;
 use super::engine::Answer;
 
-/// What cases are called whose answers are another with each version of cgroups.
+/// Name prefix of cases whose results depend on the cgroup version.
 const OF_THE_KERNEL: &str = "cgroups";
 
-/// Exit codes and outputs, by the commands.
+/// Cached exit codes and outputs, keyed by the case's commands.
 #[derive(Debug)]
 pub(super) struct Kept {
     path: Option<PathBuf>,
@@ -18,7 +18,7 @@ pub(super) struct Kept {
 }
 
 impl Kept {
-    /// Those of the file that `SHOAL_DOCKER_ANSWERS` names, if there is one.
+    /// Loads the cache from the file named by `SHOAL_DOCKER_ANSWERS`, if any.
     pub(super) fn open() -> Self {
         let path = std::env::var_os("SHOAL_DOCKER_ANSWERS").map(PathBuf::from);
         let text = path.as_ref().and_then(|path| fs::read_to_string(path).ok());
@@ -26,13 +26,13 @@ impl Kept {
         Self { path, answers }
     }
 
-    /// None where it has to be asked.
+    /// Returns the cached result, or `None` if the case must be run.
     pub(super) fn answer(&self, (name, commands): &Case) -> Option<Answer> {
         let known = self.answers.get(*commands).filter(|_| !name.starts_with(OF_THE_KERNEL));
         known.map(|(code, out)| Answer::known(*code, out.clone()))
     }
 
-    /// One that did not come in time is none.
+    /// Caches a result unless the case timed out.
     pub(super) fn add(&mut self, (_, commands): &Case, answer: &Answer) {
         if let Some(code) = answer.code {
             self.answers.insert((*commands).to_owned(), (code, answer.out.clone()));

@@ -1,4 +1,4 @@
-//! Images built by a real agent, whose containers run the commands.
+//! End-to-end build tests with a real agent that runs `RUN` steps in containers.
 
 #![allow(clippy::unwrap_used)]
 
@@ -43,12 +43,12 @@ impl Shop {
         self.build_as(spec(dockerfile))
     }
 
-    /// What a container of the image says.
+    /// Runs the built image and returns its stdout.
     fn run(&self, args: &[&str]) -> String {
         self.agent.must(&[&["run", "--rm", "app"], args].concat())
     }
 
-    /// What builds have left: containers, their files, work under way.
+    /// Lists the containers, snapshots, logs and temporary files left by builds.
     fn left(&self) -> Vec<PathBuf> {
         let folders = [
             "run/containers",
@@ -63,9 +63,9 @@ impl Shop {
         entries.map(|entry| entry.path()).collect()
     }
 
-    /// What a command had of the host's goes while the next one runs, or the client ends.
+    /// Waits until build leftovers are removed. Cleanup is asynchronous and may outlast the client.
     fn leaves_nothing(&self) {
-        until("nothing is left", || self.left(), Vec::is_empty);
+        until("build leftovers are removed", || self.left(), Vec::is_empty);
     }
 }
 
@@ -108,7 +108,7 @@ CMD ["cat", "who", "/app/all", "/greeting"]
 "#;
 
 #[test]
-fn a_dockerfile_of_many_stages_is_an_image_that_runs() {
+fn multi_stage_build_produces_runnable_image() {
     let _turn = turn();
     if skip() {
         return;
@@ -126,7 +126,7 @@ fn a_dockerfile_of_many_stages_is_an_image_that_runs() {
         "/app/all ann web 644\n/app/link ann web 777\n/home/ann/work ann UNKNOWN 755\n"
     );
     assert_eq!(shop.run(&["ls", "/app"]), "all\nb\nlink\nother\n");
-    // What containers need to mount on is no part of an image.
+    // Mount points created for build containers must not end up in the image.
     let files = shop.run(&["sh", "-c", "ls /etc; ls -d /src /proc/x 2>&1 | grep -c No"]);
     assert!(files.ends_with("2\n"), "{files}");
     shop.leaves_nothing();
@@ -141,7 +141,7 @@ fn a_dockerfile_of_many_stages_is_an_image_that_runs() {
 }
 
 #[test]
-fn from_afar_only_what_has_changed_is_sent() {
+fn remote_build_sends_only_changed_files() {
     let _turn = turn();
     if skip() {
         return;
@@ -149,12 +149,12 @@ fn from_afar_only_what_has_changed_is_sent() {
     let shop = Shop::new();
     shop.write("Dockerfile", "FROM busybox\nCOPY . /app/\n");
     shop.write("deep/large", &"x".repeat(1 << 20));
-    // The first is how an archive of bzip2 begins.
+    // "BZh" is the bzip2 magic number.
     for name in ["BZh", "deep/changed", "gone/file"] {
         shop.write(name, "old\n");
     }
     let age = || shop.context().join("gone/file").metadata().unwrap().modified().unwrap().elapsed();
-    until("a change would show", || age().unwrap().as_secs(), |seconds| *seconds > 3);
+    until("the files are old enough for change detection", || age().unwrap().as_secs(), |seconds| *seconds > 3);
     let (far, context) = (shop.agent.from_afar(), shop.context().display().to_string());
     let build = || {
         let mut ctl = Command::new(shoal_tests::binary("ctl"));
@@ -182,11 +182,11 @@ fn from_afar_only_what_has_changed_is_sent() {
     assert!(built.as_ref().unwrap().status.success(), "{built:?}");
     let cache = shop.agent.dir().join("data/images/build").display().to_string();
     let copies = || shop.agent.host.run("find", &[&cache, "-name", "token"]);
-    until("no secret stays", copies, String::is_empty);
+    until("the secret is removed from the context cache", copies, String::is_empty);
 }
 
 #[test]
-fn steps_that_begin_early_use_up_no_memory() {
+fn copy_link_steps_use_bounded_memory() {
     let _turn = turn();
     if skip() {
         return;
@@ -203,7 +203,7 @@ fn steps_that_begin_early_use_up_no_memory() {
 }
 
 #[test]
-fn a_dockerfile_takes_few_threads_and_descriptors_whatever_it_names() {
+fn build_limits_concurrency_and_file_descriptors() {
     let _turn = turn();
     if skip() {
         return;
@@ -218,10 +218,10 @@ fn a_dockerfile_takes_few_threads_and_descriptors_whatever_it_names() {
     let _server = shop.agent.host.start_beyond("203.0.113.9", "busybox", &serve);
     let add = |number| format!("ADD --link http://203.0.113.9/cgi-bin/slow?{number} /{number}\n");
     let adds = format!("FROM busybox\n{}", (0..24).map(add).collect::<String>());
-    until("all is fetched", || shop.build(&adds).error, String::is_empty);
+    until("all URLs are fetched", || shop.build(&adds).error, String::is_empty);
     let counts = fs::read_to_string(format!("{site}/counts")).unwrap();
     let most = counts.lines().map(|count| count.parse::<u32>().unwrap()).max();
-    assert!(matches!(most, Some(1..=8)), "{most:?} at a time");
+    assert!(matches!(most, Some(1..=8)), "{most:?} concurrent requests");
 
     (0..600).for_each(|number| shop.write(&format!("many/{number}/{number}"), ""));
     let pid = shop.agent.pid().to_string();
@@ -231,7 +231,7 @@ fn a_dockerfile_takes_few_threads_and_descriptors_whatever_it_names() {
 }
 
 #[test]
-fn commands_find_what_is_mounted_and_leave_none_of_it() {
+fn run_mounts_are_visible_and_not_committed() {
     let _turn = turn();
     if skip() {
         return;
@@ -268,7 +268,7 @@ fn commands_find_what_is_mounted_and_leave_none_of_it() {
         assert_eq!((built.error.as_str(), built.output.as_str()), ("", want), "{run}");
     }
     assert_eq!(fs::read_to_string(shop.context().join("data/file")).unwrap(), "from the context");
-    // A mount point is gone with its command, but not what a link in its place leads to.
+    // Mount point cleanup must not follow a symlink that the command put in its path.
     let host = shop.agent.dir().join("host");
     fs::create_dir_all(host.join("m")).unwrap();
     let link = format!("--mount=type=tmpfs,target=/a/m mv /a /b && ln -s {} /a", host.display());
@@ -280,7 +280,7 @@ fn commands_find_what_is_mounted_and_leave_none_of_it() {
 }
 
 #[test]
-fn a_command_talks_to_the_ssh_agent_of_who_builds() {
+fn run_can_use_client_ssh_agent() {
     let _turn = turn();
     if skip() {
         return;
@@ -312,7 +312,7 @@ fn a_command_talks_to_the_ssh_agent_of_who_builds() {
 }
 
 #[test]
-fn repositories_are_contexts_and_sources() {
+fn git_repository_works_as_context_and_add_source() {
     let _turn = turn();
     if skip() {
         return;
@@ -325,7 +325,7 @@ fn repositories_are_contexts_and_sources() {
         $git -m 1 && git tag v1 && echo two >sub/file && $git -am 2";
     let made = Command::new("sh").args(["-ec", script]).current_dir(shop.agent.dir()).status();
     assert!(made.unwrap().success());
-    // `git daemon` would leave its own child behind.
+    // Run git-daemon directly, because killing `git daemon` would orphan its child.
     let serve = format!(
         "exec \"$(git --exec-path)\"/git-daemon --listen=203.0.113.9 --export-all --base-path={}",
         shop.agent.dir().display()
@@ -333,7 +333,7 @@ fn repositories_are_contexts_and_sources() {
     let _server = shop.agent.host.start_beyond("203.0.113.9", "sh", &["-c", &serve]);
     let app = "git://203.0.113.9/app";
     until(
-        "the repository is a context",
+        "the build from the Git context succeeds",
         || shop.agent.ctl(&["build", "-t", "app", app]),
         |built| built.code == 0,
     );
@@ -348,7 +348,7 @@ fn repositories_are_contexts_and_sources() {
 }
 
 #[test]
-fn dockerfiles_and_archives_at_an_address_are_contexts() {
+fn dockerfile_and_archive_urls_work_as_context() {
     let _turn = turn();
     if skip() {
         return;
@@ -367,7 +367,7 @@ fn dockerfiles_and_archives_at_an_address_are_contexts() {
     let serve = ["httpd", "-f", "-p", "203.0.113.9:8000", "-h", &site];
     let _server = shop.agent.host.start_beyond("203.0.113.9", "/bin/busybox", &serve);
     until(
-        "the Dockerfile is a context",
+        "the build from the Dockerfile URL succeeds",
         || shop.agent.ctl(&["build", "-t", "app", "http://203.0.113.9:8000/plain"]),
         |built| built.code == 0,
     );
@@ -378,7 +378,7 @@ fn dockerfiles_and_archives_at_an_address_are_contexts() {
     assert_eq!(shop.run(&["cat", "/who"]), "maker\n");
     shop.agent.must(&["build", "-t", "app", "http://203.0.113.9:8000/packed"]);
     assert_eq!(shop.run(&["cat", "/file"]), "text\n");
-    // Git comes there by the agent.
+    // Git connects through the agent's proxy.
     shop.agent.must(&["build", "-t", "app", "http://203.0.113.9:8000/app.git"]);
     assert_eq!(shop.run(&["cat", "/file"]), "cloned\n");
     let none = shop.agent.ctl(&["build", "http://203.0.113.9:8000/none"]);
@@ -386,7 +386,7 @@ fn dockerfiles_and_archives_at_an_address_are_contexts() {
 }
 
 #[test]
-fn secrets_are_in_no_image_no_cache_and_no_log() {
+fn secrets_do_not_leak_into_image_cache_or_logs() {
     let _turn = turn();
     if skip() {
         return;
@@ -407,9 +407,9 @@ fn secrets_are_in_no_image_no_cache_and_no_log() {
     built.must();
     assert!(!format!("{built:?} {failed:?}").contains("h0rse"));
     spec.secrets.clear();
-    assert!(shop.build_as(spec).error.contains("exit code"), "it has nothing of the cache's");
+    assert!(shop.build_as(spec).error.contains("exit code"), "a build without the secret should miss the cache");
     let left = shop.run(&["sh", "-c", "ls -d /run 2>/dev/null || true"]);
-    assert_eq!(left, "", "not even the folder is left");
+    assert_eq!(left, "", "the secret's mount directory should be removed");
     let found = Command::new("grep").args(["-rl", "h0rse-battery"]).arg(shop.agent.dir()).output();
     assert_eq!(String::from_utf8_lossy(&found.unwrap().stdout), "");
 }
@@ -422,7 +422,7 @@ fn sleeps(shop: &Shop) -> bool {
 const SLEEPER: &str = "FROM busybox\nRUN echo done >/first\nRUN echo begun; sleep 1000\n";
 
 #[test]
-fn a_build_that_nobody_waits_for_ends_at_once_and_leaves_nothing() {
+fn client_disconnect_cancels_build_and_cleans_up() {
     let _turn = turn();
     if skip() {
         return;
@@ -432,13 +432,13 @@ fn a_build_that_nobody_waits_for_ends_at_once_and_leaves_nothing() {
     let begun = |built: &Built| built.output.contains("begun");
     let _ = build(&socket, &shop.context(), spec(SLEEPER), begun);
     shop.leaves_nothing();
-    // What was done by then is known.
+    // Steps completed before the cancellation are cached.
     let built = shop.build("FROM busybox\nRUN echo done >/first\n");
     assert_eq!(built.count(State::Cached), 1, "{built:#?}");
 }
 
 #[test]
-fn an_agent_that_is_killed_in_mid_build_leaves_nothing_and_builds_on() {
+fn agent_killed_mid_build_cleans_up_and_keeps_cache() {
     let _turn = turn();
     if skip() {
         return;
@@ -447,7 +447,7 @@ fn an_agent_that_is_killed_in_mid_build_leaves_nothing_and_builds_on() {
     let (socket, context) = (shop.agent.socket(), shop.context());
     let build = std::thread::spawn(move || build(&socket, &context, spec(SLEEPER), |_| false));
     until("the command runs", || sleeps(&shop), |sleeps| *sleeps);
-    until("the first is known", || steps(shop.agent.dir()), |steps| *steps > 0);
+    until("the first step is cached", || steps(shop.agent.dir()), |steps| *steps > 0);
     shop.agent.end("-9");
     assert_ne!(build.join().unwrap().error, "");
     shop.agent.restart();
@@ -458,9 +458,10 @@ fn an_agent_that_is_killed_in_mid_build_leaves_nothing_and_builds_on() {
     assert_eq!(shop.run(&["cat", "/first"]), "done\nmore\n");
 }
 
-/// `SHOAL_KILLS` says how often the store is killed; this takes longer, and is a fifth as often.
+/// Runs a fifth of the `SHOAL_KILLS` rounds, because each is slower than in the image store's crash
+/// test.
 #[test]
-fn an_agent_that_is_killed_at_any_moment_of_a_build_has_a_cache_that_is_right() {
+fn build_cache_is_consistent_after_kill_at_any_point() {
     let _turn = turn();
     if skip() {
         return;
@@ -476,7 +477,7 @@ fn an_agent_that_is_killed_at_any_moment_of_a_build_has_a_cache_that_is_right() 
         let killed = std::thread::spawn(move || build(&socket, &context, wanted, |_| false));
         std::thread::sleep(std::time::Duration::from_millis(60 + round * 137 % 500));
         shop.agent.end("-9");
-        // On a busy host it may not have reached the agent yet.
+        // On a busy host, the client may not have connected before the kill.
         drop(killed.join());
         shop.agent.restart();
         shop.leaves_nothing();
@@ -491,7 +492,7 @@ fn steps(dir: &Path) -> usize {
 }
 
 #[test]
-fn a_dockerfile_reads_nothing_from_networks_of_the_cluster() {
+fn add_url_cannot_reach_cluster_networks() {
     let _turn = turn();
     if skip() {
         return;
@@ -502,18 +503,19 @@ fn a_dockerfile_reads_nothing_from_networks_of_the_cluster() {
     let serve = "echo secret >/dump; exec httpd -f -p 8000 -h /";
     agent.must(&["run", "-d", "--name", "db", "--network", "apart", "busybox", "sh", "-c", serve]);
     let ask = ["exec", "db", "wget", "-qO-", "http://127.0.0.1:8000/dump"];
-    until("it serves", || agent.ctl(&ask).code, |code| *code == 0);
+    until("the server responds", || agent.ctl(&ask).code, |code| *code == 0);
     let format = "{{.NetworkSettings.Networks.apart.IPAddress}}";
     let address = agent.must(&["inspect", "-f", format, "db"]);
     let address = address.trim();
     let built = shop.build(&format!("FROM busybox\nADD http://{address}:8000/dump /\n"));
-    let why = format!("{address} is this machine, on its own link or a container");
+    let why = format!("{address}, which is this machine, a link-local address or an isolated container");
     assert!(built.error.contains(&why), "{built:#?}");
 }
 
-/// Who is handed a file can pin a page of it, close it, and write when it has been hashed.
+/// A process that receives a file descriptor can pin a page, close the file, and write to it after
+/// the layer has been hashed.
 #[test]
-fn the_layer_of_a_command_that_could_hand_its_files_to_another_is_a_copy() {
+fn layer_is_copied_if_command_could_pass_descriptors() {
     let _turn = turn();
     if skip() {
         return;
@@ -526,7 +528,7 @@ fn the_layer_of_a_command_that_could_hand_its_files_to_another_is_a_copy() {
         ("--mount=type=cache,target=/c,ro", true),
         ("--network=host", true),
     ] {
-        let copies = || shop.agent.log().matches("could reach another's socket").count();
+        let copies = || shop.agent.log().matches("could reach an external socket").count();
         let before = copies();
         let dockerfile = format!("FROM busybox\nRUN {option} echo '{option}' >/file\n");
         let entitlements = vec!["network.host".to_owned()];
@@ -537,7 +539,7 @@ fn the_layer_of_a_command_that_could_hand_its_files_to_another_is_a_copy() {
 }
 
 #[test]
-fn what_a_command_has_only_mounted_is_in_no_cache_image() {
+fn cache_image_excludes_mounted_context() {
     let _turn = turn();
     if skip() {
         return;
@@ -547,7 +549,7 @@ fn what_a_command_has_only_mounted_is_in_no_cache_image() {
     registry.serve(&shop.agent.host);
     shop.write("token", "secret");
     let cache = format!("{}/cache", registry.address());
-    // The second time it is in the node's own cache.
+    // The second build hits the local cache.
     for _ in 0..2 {
         let dockerfile = "FROM busybox\nRUN --mount=target=/src touch /made\n";
         shop.build_as(BuildSpec { cache_to: vec![cache.clone()], ..spec(dockerfile) }).must();
@@ -557,7 +559,7 @@ fn what_a_command_has_only_mounted_is_in_no_cache_image() {
 }
 
 #[test]
-fn a_command_that_mounts_the_context_comes_from_a_cache_image_whenever_the_files_were_written() {
+fn remote_cache_ignores_mtimes_of_mounted_context() {
     let _turn = turn();
     if skip() {
         return;

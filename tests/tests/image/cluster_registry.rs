@@ -1,4 +1,5 @@
-//! The cluster's own registry: for its nodes, for others who are let in, and against those who are not.
+//! Tests the built-in cluster registry with nodes, authorized external clients and unauthorized
+//! clients.
 
 #![allow(clippy::unwrap_used)]
 
@@ -9,7 +10,8 @@ use shoal_tests::{Agent, Managers, Switch, skip, turn, until};
 
 const PORT: &str = "127.0.0.1:5443";
 
-/// An agent whose registry is open, for `ann`, and for `guest`, who may pull.
+/// Starts an agent with an exposed registry and the users `ann` (push and pull) and `guest` (pull
+/// only).
 fn open() -> Agent {
     let mut agent = Agent::prepare();
     agent.set_flags(&["--registry", PORT]);
@@ -19,7 +21,7 @@ fn open() -> Agent {
     agent
 }
 
-/// Status, headers in lower case, and body of an answer.
+/// Sends an HTTP request and returns the status, lowercased headers and body.
 fn ask(
     agent: &Agent,
     user: &str,
@@ -55,14 +57,14 @@ fn digest(agent: &Agent, text: &str) -> String {
     format!("sha256:{}", sum.split(' ').next().unwrap())
 }
 
-/// What lies on a node for the registry.
+/// Counts the registry blobs stored on a node.
 fn blobs(agent: &Agent) -> usize {
     let folder = agent.dir().join("data/images/registry/sha256");
     fs::read_dir(folder).map_or(0, Iterator::count)
 }
 
 #[test]
-fn an_image_that_is_pushed_to_the_cluster_is_there_for_all_nodes_and_outlives_its_own() {
+fn pushed_image_reaches_all_nodes_and_survives_manager_loss() {
     let _turn = turn();
     if skip() {
         return;
@@ -73,48 +75,48 @@ fn an_image_that_is_pushed_to_the_cluster_is_there_for_all_nodes_and_outlives_it
     assert_eq!(first.must(&["push", "cluster/team/tools:1"]), "cluster/team/tools:1\n");
     let listed = first.must(&["registry", "ls", "team/tools", "-q"]);
     assert_eq!(listed, "cluster/team/tools:1\n");
-    assert_eq!(blobs(first), 2, "its layer and its configuration");
+    assert_eq!(blobs(first), 2, "expected one layer and one config blob");
 
     let worker = &cluster.workers[0];
     let hello = ["run", "--rm", "cluster/team/tools:1", "echo", "hello"];
     assert_eq!(worker.must(&hello), "hello\n");
     worker.must(&["tag", "cluster/team/tools:1", "cluster/team/tools:2"]);
     let refused = worker.ctl(&["push", "cluster/team/tools:2"]);
-    assert_eq!(refused.code, 1, "a worker changes nothing for others: {refused:#?}");
+    assert_eq!(refused.code, 1, "a worker must not be able to push: {refused:#?}");
     let socket = worker.dir().join("run/registry.sock").display().to_string();
     for (path, status) in
         [("_catalog", 401), ("team/tools/tags/list", 401), ("team/tools/manifests/1", 200)]
     {
         let url = format!("http://registry/v2/{path}");
         let got = ask(worker, "", "GET", &url, &["--unix-socket", &socket]).0;
-        assert_eq!(got, status, "a worker has what it can name, and no list: {path}");
+        assert_eq!(got, status, "a worker may pull by name but not list: {path}");
     }
 
     let grpc = ["--unix-socket", &socket, "-H", "content-type: application/grpc", "-d", ""];
     for path in ["shoal.v1.NodeCa/IssueCertificate", "shoal.v1.Dispatcher/Session"] {
         let (status, head, _) =
             ask(worker, "x:x", "POST", &format!("http://registry/{path}"), &grpc);
-        assert!(status == 404 && !head.contains("grpc"), "nothing else is passed on: {head}");
+        assert!(status == 404 && !head.contains("grpc"), "gRPC requests must not be forwarded: {head}");
     }
 
     let everywhere =
         first.must(&["image", "ls", "--all-nodes", "cluster/team/tools", "--format", "{{.Tag}}"]);
     let mut everywhere: Vec<&str> = everywhere.lines().collect();
     everywhere.sort_unstable();
-    assert_eq!(everywhere, ["1", "1", "2"], "one here, and two on the worker");
+    assert_eq!(everywhere, ["1", "1", "2"], "expected one tag on the manager and two on the worker");
     first.must(&["image", "prune", "--all-nodes", "-a", "-f", "--filter", "until=10000h"]);
     let table = first.must(&["system", "df", "--all-nodes", "--format", "{{.Type}}"]);
-    assert_eq!(table.matches("Build Cache\n").count(), 4, "one of each node: {table}");
+    assert_eq!(table.matches("Build Cache\n").count(), 4, "expected one row per node: {table}");
     first.must(&["system", "prune", "--all-nodes", "-f"]);
     let refused = worker.ctl(&["image", "ls", "--all-nodes"]);
     assert!(refused.code == 1 && refused.stderr.contains("is a worker"), "{refused:#?}");
 
     for manager in &cluster.managers[1..] {
-        until("the others have copies", || blobs(manager), |count| *count == 2);
+        until("the blobs are replicated to the other managers", || blobs(manager), |count| *count == 2);
     }
     cluster.managers[0].end("-9");
     let second = &cluster.managers[1];
-    until("another one leads", || second.ctl(&["registry", "ls"]).code, |code| *code == 0);
+    until("a new leader is elected", || second.ctl(&["registry", "ls"]).code, |code| *code == 0);
     assert_eq!(second.must(&hello), "hello\n");
     second.must(&["tag", "cluster/team/tools:1", "cluster/other:1"]);
     second.must(&["push", "cluster/other:1"]);
@@ -123,7 +125,7 @@ fn an_image_that_is_pushed_to_the_cluster_is_there_for_all_nodes_and_outlives_it
 }
 
 #[test]
-fn another_cluster_uses_it_when_it_is_let_in() {
+fn authorized_external_cluster_can_push_and_pull() {
     let _turn = turn();
     if skip() {
         return;
@@ -147,7 +149,7 @@ fn another_cluster_uses_it_when_it_is_let_in() {
     assert_eq!(other.ctl(&["login", "-u", "ann", "-p", "wrong", &address]).code, 1);
     other.must(&["login", "-u", "ann", "-p", "pass", &address]);
     let guest = other.ctl(&["push", &image]);
-    assert!(guest.code == 1 && guest.stderr.contains("not push"), "{guest:#?}");
+    assert!(guest.code == 1 && guest.stderr.contains("cannot push"), "{guest:#?}");
     home.must(&["registry", "user", "add", "ann", "-p", "pass"]);
     other.must(&["push", &image]);
     other.must(&["image", "rm", &image]);
@@ -157,7 +159,7 @@ fn another_cluster_uses_it_when_it_is_let_in() {
     let file = home.file("app.yml", "services:\n  web:\n    image: cluster/hello:1\n");
     home.must(&["stack", "deploy", "-f", &file, "app"]);
     assert_eq!(home.running("app").len(), 1);
-    // The tag may go: the service has its image by digest.
+    // Removing the tag is safe because the service references the image by digest.
     home.must(&["registry", "rm", "cluster/hello:1"]);
     assert_eq!(home.must(&["registry", "prune", "-f"]), "");
     home.must(&["stack", "rm", "app"]);
@@ -168,7 +170,7 @@ fn another_cluster_uses_it_when_it_is_let_in() {
 }
 
 #[test]
-fn half_a_push_is_seen_by_nobody_and_goes_on_where_it_broke() {
+fn partial_upload_is_invisible_and_resumable() {
     let _turn = turn();
     if skip() {
         return;
@@ -178,7 +180,7 @@ fn half_a_push_is_seen_by_nobody_and_goes_on_where_it_broke() {
     let config = digest(&agent, "{}");
     let blob = format!("/v2/app/blobs/{config}");
 
-    // In two parts, the second of which comes twice.
+    // Upload in two chunks and send one of them twice.
     let (status, head, _) = ann("POST", "/v2/app/blobs/uploads/", &["-d", ""]);
     assert_eq!(status, 202, "{head}");
     let place = header(&head, "location");
@@ -187,7 +189,7 @@ fn half_a_push_is_seen_by_nobody_and_goes_on_where_it_broke() {
         ann("PATCH", &place, &["-H", &range, "--data-binary", data])
     };
     assert_eq!(part("0-0", "{").0, 202);
-    assert_eq!(ann("HEAD", &blob, &[]).0, 404, "it is not whole");
+    assert_eq!(ann("HEAD", &blob, &[]).0, 404, "an incomplete blob should not be visible");
     let again = part("0-0", "{");
     assert_eq!((again.0, header(&again.1, "range")), (416, "0-0".to_owned()));
     assert_eq!(part("1-1", "}").0, 202);
@@ -197,9 +199,9 @@ fn half_a_push_is_seen_by_nobody_and_goes_on_where_it_broke() {
     assert_eq!(ann("PUT", &end(&config), &["-d", ""]).0, 201);
     assert_eq!(ann("HEAD", &blob, &[]).0, 200);
     assert_eq!(ann("GET", &blob, &["-r", "1-1"]).2, "}");
-    assert_eq!(ann("PUT", &end(&config), &["-d", ""]).0, 404, "it has ended");
+    assert_eq!(ann("PUT", &end(&config), &["-d", ""]).0, 404, "the upload session should be closed");
 
-    // What is not what it says is not taken.
+    // Content that does not match its digest is rejected.
     let other = digest(&agent, "something else");
     let wrong = format!("/v2/app/blobs/uploads/?digest={other}");
     assert_eq!(ann("POST", &wrong, &["--data-binary", "else"]).0, 400);
@@ -219,7 +221,7 @@ fn half_a_push_is_seen_by_nobody_and_goes_on_where_it_broke() {
     let put = |tag: &str, text: &str| {
         ann("PUT", &format!("/v2/app/manifests/{tag}"), &["-H", &kind, "--data-binary", text])
     };
-    assert_eq!(put("1", &manifest(&other, None)).0, 404, "its layer was not pushed");
+    assert_eq!(put("1", &manifest(&other, None)).0, 404, "a manifest with a missing layer should be rejected");
     assert_eq!(ann("GET", "/v2/app/tags/list", &[]).0, 404);
     let whole = manifest(&config, None);
     assert_eq!(put("1", &whole).0, 201);
@@ -229,7 +231,8 @@ fn half_a_push_is_seen_by_nobody_and_goes_on_where_it_broke() {
     assert_eq!(serde_json::from_str::<Value>(&list).unwrap()["tags"], json!(["1"]));
     assert!(header(&head, "link").contains("last=1"), "{head}");
 
-    // A signature is found by what it signs, and both are deleted.
+    // The referrers API finds a signature by its subject. Deleting the subject removes its tags but
+    // keeps the signature.
     let signed = digest(&agent, &whole);
     let (status, head, _) = put("sig", &manifest(&config, Some(&signed)));
     assert_eq!((status, header(&head, "oci-subject")), (201, signed.clone()));
@@ -242,7 +245,7 @@ fn half_a_push_is_seen_by_nobody_and_goes_on_where_it_broke() {
 }
 
 #[test]
-fn strangers_get_nothing() {
+fn rejects_unauthorized_clients() {
     let _turn = turn();
     if skip() {
         return;
@@ -256,7 +259,7 @@ fn strangers_get_nothing() {
         assert_eq!(ask(&agent, user, "GET", "/v2/", &[]).0, allowed, "{user}");
         assert_eq!(ask(&agent, user, "GET", manifest, &[]).0, allowed, "{user}");
     }
-    // As nodes would say it.
+    // Forge the headers that nodes use internally.
     for claim in ["shoal-registry-here: 1", "shoal-registry-from: 127.0.0.1"] {
         assert_eq!(ask(&agent, "", "GET", manifest, &["-H", claim]).0, 401);
     }
@@ -264,20 +267,20 @@ fn strangers_get_nothing() {
         assert_eq!(ask(&agent, "guest:look", method, path, &["-d", ""]).0, 403);
         assert_eq!(ask(&agent, "", method, path, &["-d", ""]).0, 401);
     }
-    // An image that was not pushed is nobody's, even for who knows its digests.
+    // A local image that was never pushed is not served, even by digest.
     agent.import_busybox();
     let text = agent.must(&["image", "inspect", "busybox"]);
     let id = serde_json::from_str::<Value>(&text).unwrap()[0]["Id"].as_str().unwrap().to_owned();
     assert_eq!(ask(&agent, "ann:pass", "HEAD", &format!("/v2/hello/blobs/{id}"), &[]).0, 404);
     let mount = format!("/v2/hello/blobs/uploads/?mount={id}&from=busybox");
-    assert_eq!(ask(&agent, "ann:pass", "POST", &mount, &["-d", ""]).0, 202, "to be sent");
-    // Whoever tries passwords waits, and who was let in before does not.
+    assert_eq!(ask(&agent, "ann:pass", "POST", &mount, &["-d", ""]).0, 202, "the cross-repository mount should fall back to an upload");
+    // Password guessing is throttled, but previously verified credentials still work.
     for _ in 0..10 {
         ask(&agent, "ann:guess", "GET", "/v2/", &[]);
     }
     assert_eq!(ask(&agent, "ann:guess", "GET", "/v2/", &[]).0, 429);
     assert_eq!(ask(&agent, "ann:pass", "GET", "/v2/", &[]).0, 200);
-    // Which tells who goes on from there that he has guessed it, and so not for long.
+    // That exception would confirm a correct guess, so it is withdrawn after more failures.
     for _ in 0..100 {
         ask(&agent, "ann:guess", "GET", "/v2/", &[]);
     }

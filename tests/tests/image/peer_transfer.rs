@@ -1,4 +1,4 @@
-//! Images that nodes have from each other.
+//! Tests peer-to-peer image distribution between nodes.
 
 #![allow(clippy::unwrap_used)]
 
@@ -8,7 +8,7 @@ use std::fs;
 use serde_json::json;
 use shoal_tests::{Agent, Managers, Registry, hello_tar, skip, turn, until};
 
-/// Deploys a service with that image, placed as said; returns the file for the next time.
+/// Deploys a service with the given image and `deploy` section.
 fn deploy(agent: &Agent, image: &str, placement: &str) {
     let text = format!(
         "services:\n  web:\n    image: {image}\n    command: [/hello, web]\n    stop_grace_period: 0s\n    \
@@ -23,7 +23,7 @@ fn one_each(names: &[&str]) -> BTreeMap<String, usize> {
 }
 
 #[test]
-fn an_image_of_one_node_runs_on_all() {
+fn local_image_runs_on_all_nodes() {
     let _turn = turn();
     if skip() {
         return;
@@ -38,22 +38,22 @@ fn an_image_of_one_node_runs_on_all() {
         assert_eq!(worker.must(&["images", "-q", "shoal-hello"]), id);
         assert_eq!(worker.must(&["image", "verify"]), "");
     }
-    // Made anew it is another version, and all get that one.
+    // Importing again creates a new version, which all nodes must receive.
     let changed = ["-c", "ENV A=b"];
     let archive = hello_tar().display().to_string();
     maker.must(&[&["import", &archive, "shoal-hello"][..], &changed].concat());
     deploy(maker, "shoal-hello", "{mode: global}");
     let id = maker.must(&["images", "-q", "shoal-hello"]);
-    until("all have the new one", || cluster.places(maker), |places| places.len() == 3);
+    until("all nodes run the new image", || cluster.places(maker), |places| places.len() == 3);
     for worker in &cluster.workers {
-        // The one before came by its digest, and has the repository's name still.
+        // The previous image was pulled by digest and is still listed under the repository name.
         let ids = worker.must(&["images", "-q", "shoal-hello"]);
         assert!(ids.lines().any(|own| own == id.trim()), "{id} {ids}");
     }
 }
 
 #[test]
-fn a_registry_that_is_away_stops_no_task_whose_image_somebody_has() {
+fn peers_supply_image_while_registry_is_down() {
     let _turn = turn();
     if skip() {
         return;
@@ -61,7 +61,7 @@ fn a_registry_that_is_away_stops_no_task_whose_image_somebody_has() {
     let cluster = Managers::start(1, 2);
     let maker = &cluster.managers[0];
     let mut registry = Registry::new();
-    // On its loopback: no other node reaches it.
+    // The registry listens on the manager's loopback interface, so other nodes cannot reach it.
     registry.serve(&maker.host);
     let layer = registry.scratch().join("hello.tar");
     fs::copy(hello_tar(), &layer).unwrap();
@@ -78,39 +78,39 @@ fn a_registry_that_is_away_stops_no_task_whose_image_somebody_has() {
 }
 
 #[test]
-fn what_a_service_can_go_back_to_is_not_pruned_and_what_goes_is_told() {
+fn prune_keeps_rollback_images_and_emits_events() {
     let _turn = turn();
     if skip() {
         return;
     }
     let agent = Agent::start();
     agent.import_hello();
-    // Without tasks, so that no container holds the images.
+    // Use zero replicas so that no container references the images.
     deploy(&agent, "shoal-hello", "{replicas: 0}");
     let archive = hello_tar().display().to_string();
     agent.must(&["import", &archive, "shoal-hello", "-c", "ENV A=b"]);
     deploy(&agent, "shoal-hello", "{replicas: 0}");
     let pruned = agent.ctl(&["system", "prune", "-af"]);
-    assert!(pruned.code == 0 && pruned.stderr.contains("go back to: 2"), "{pruned:#?}");
+    assert!(pruned.code == 0 && pruned.stderr.contains("or their rollbacks: 2"), "{pruned:#?}");
     agent.must(&["service", "rollback", "app_web"]);
     agent.must(&["service", "scale", "app_web=1"]);
-    assert_eq!(agent.running("app").len(), 1, "the image that has lost its name");
+    assert_eq!(agent.running("app").len(), 1, "the untagged image should still run");
 
     agent.must(&["stack", "rm", "app"]);
     let left = || {
         agent.must(&["image", "prune", "-af"]);
         agent.must(&["images", "-q"])
     };
-    until("nobody needs them", left, String::is_empty);
+    until("the images are pruned", left, String::is_empty);
     let told = || agent.must(&["events", "--since", "5m", "--until", "0s", "-f", "type=image"]);
-    until("both are told", told, |told| told.matches("image delete sha256:").count() == 2);
+    until("both delete events are emitted", told, |told| told.matches("image delete sha256:").count() == 2);
     let untagged =
         agent.must(&["events", "--since", "5m", "--until", "0s", "-f", "image=shoal-hello"]);
     assert!(untagged.contains("image untag sha256:") && untagged.contains("node="), "{untagged}");
 }
 
 #[test]
-fn a_node_that_dies_while_it_gives_an_image_holds_up_nobody() {
+fn pull_survives_peer_crash() {
     let _turn = turn();
     if skip() {
         return;
@@ -135,11 +135,11 @@ fn a_node_that_dies_while_it_gives_an_image_holds_up_nobody() {
     maker.must(&["stack", "deploy", "-d", "-f", &file, "app"]);
     let tmp = cluster.workers[1].dir().join("data/images/tmp");
     let begun = || fs::read_dir(&tmp).unwrap().count();
-    until("the image is on its way", begun, |count| *count > 0);
+    until("the image transfer has started", begun, |count| *count > 0);
     cluster.workers[0].end("-9");
     let maker = &cluster.managers[0];
     let runs = |places: &BTreeMap<String, usize>| places.contains_key("w2");
-    until("it runs on the other", || cluster.places(maker), runs);
+    until("the task runs on w2", || cluster.places(maker), runs);
     assert_eq!(cluster.workers[1].must(&["image", "verify"]), "");
     cluster.workers[0].restart_worker();
 }

@@ -1,4 +1,4 @@
-//! Images from a real registry, by an agent that runs services of them; and what goes wrong.
+//! End-to-end tests for pulling and running images from a real registry, including failures.
 
 #![allow(clippy::unwrap_used)]
 
@@ -9,7 +9,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 use shoal_tests::{Agent, Registry, hello_tar, skip, turn, until};
 
-/// The example's image in the registry; returns its digest.
+/// Adds the example image to the registry and returns its digest.
 fn put_hello(registry: &Registry, config: &Value) -> String {
     let layer = registry.scratch().join("hello.tar");
     fs::copy(hello_tar(), &layer).unwrap();
@@ -24,7 +24,7 @@ fn service(image: &str) -> String {
     format!("services:\n  web:\n    image: {image}\n    ports: [\"8080:8080\"]\n")
 }
 
-/// Work under way and what interrupted work has left.
+/// Lists the image store's temporary files.
 fn unfinished(agent: &Agent) -> Vec<PathBuf> {
     let read = fs::read_dir(agent.dir().join("data/images/tmp")).into_iter().flatten().flatten();
     read.map(|entry| entry.path()).collect()
@@ -53,7 +53,7 @@ fn services_run_from_a_registry_by_tag_and_by_digest() {
     }
     agent.must(&["image", "rm", "-f", &format!("{name}:1")]);
     assert_eq!(agent.must(&["image", "ls", "-q"]), "");
-    // Once here, the registry is not needed again.
+    // A local image does not need the registry.
     agent.must(&["image", "pull", &format!("{name}@{digest}")]);
     registry.stop();
     let file = agent.file("app.yml", &service(&format!("{name}@{digest}")));
@@ -61,7 +61,7 @@ fn services_run_from_a_registry_by_tag_and_by_digest() {
 }
 
 #[test]
-fn all_tasks_run_what_the_tag_meant_at_the_deploy() {
+fn deploy_pins_tag_to_digest() {
     let _turn = turn();
     if skip() {
         return;
@@ -91,15 +91,15 @@ fn all_tasks_run_what_the_tag_meant_at_the_deploy() {
     runs(&first);
     assert_eq!(deploy(&[]), "Updating service app_web\n");
     runs(&second);
-    assert_eq!(deploy(&[]), "", "the same once more is no change");
-    assert!(agent.must(&["service", "ls"]).contains(&format!("{image}  ")), "people see the tag");
+    assert_eq!(deploy(&[]), "", "an identical deploy should change nothing");
+    assert!(agent.must(&["service", "ls"]).contains(&format!("{image}  ")), "service ls should show the tag without the digest");
     registry.stop();
     assert_eq!(deploy(&[]), "");
     agent.must(&["service", "scale", "app_web=2"]);
 }
 
 #[test]
-fn a_registry_with_a_certificate_of_its_own_needs_its_authority() {
+fn registry_with_private_ca_requires_ca_setting() {
     let _turn = turn();
     if skip() {
         return;
@@ -121,11 +121,11 @@ fn a_registry_with_a_certificate_of_its_own_needs_its_authority() {
     ));
     agent.restart();
     let pulled = agent.must(&["image", "pull", "-q", &image]);
-    assert_eq!(pulled.trim(), image, "as docker pull -q has it");
+    assert_eq!(pulled.trim(), image, "the output should match docker pull -q");
 }
 
 #[test]
-fn what_a_registry_gets_wrong_is_told_and_leaves_nothing() {
+fn registry_errors_are_reported_and_cleaned_up() {
     let _turn = turn();
     if skip() {
         return;
@@ -137,7 +137,7 @@ fn what_a_registry_gets_wrong_is_told_and_leaves_nothing() {
     let image = format!("{}/hello:1", registry.address());
     let none = agent.ctl(&["image", "pull", &format!("{}/hello:2", registry.address())]);
     assert!(none.code == 1 && none.stderr.contains("hello:2"), "{none:#?}");
-    // The right length and the wrong bytes.
+    // Corrupt the blob without changing its length.
     let layer = registry.manifest(&digest)["layers"][0]["digest"].as_str().unwrap().to_owned();
     let mut bytes = fs::read(registry.blob(&layer)).unwrap();
     let middle = bytes.len() / 2;
@@ -145,7 +145,7 @@ fn what_a_registry_gets_wrong_is_told_and_leaves_nothing() {
     fs::write(registry.blob(&layer), bytes).unwrap();
     let damaged = agent.ctl(&["image", "pull", &image]);
     assert_eq!(damaged.code, 1);
-    assert!(damaged.stderr.contains(&layer[7..19]), "names the layer: {damaged:#?}");
+    assert!(damaged.stderr.contains(&layer[7..19]), "the error should name the layer: {damaged:#?}");
     registry.stop();
     let away = agent.ctl(&["image", "pull", &image]);
     assert!(away.code == 1 && away.stderr.contains(registry.address()), "{away:#?}");
@@ -154,7 +154,7 @@ fn what_a_registry_gets_wrong_is_told_and_leaves_nothing() {
 }
 
 #[test]
-fn copies_of_contexts_give_way_when_the_disk_fills() {
+fn cached_build_contexts_are_evicted_when_disk_fills() {
     let _turn = turn();
     if skip() {
         return;
@@ -178,7 +178,7 @@ fn copies_of_contexts_give_way_when_the_disk_fills() {
 }
 
 #[test]
-fn a_full_disk_is_told_and_the_agent_goes_on() {
+fn agent_reports_full_disk_and_keeps_working() {
     let _turn = turn();
     if skip() {
         return;
@@ -206,14 +206,14 @@ fn a_full_disk_is_told_and_the_agent_goes_on() {
     assert_eq!(full.code, 1);
     assert!(full.stderr.to_lowercase().contains("no space left"), "{full:#?}");
     assert_eq!(unfinished(&agent), Vec::<PathBuf>::new());
-    // What was half there has gone: a smaller one has room.
+    // The partial pull was removed, so a smaller image fits.
     let file = agent.file("app.yml", &service(&format!("{}/hello:1", registry.address())));
     agent.must(&["stack", "deploy", "-f", &file, "app"]);
     assert!(agent.host.get_from_outside(8080, "/whoami").is_some());
 }
 
 #[test]
-fn archives_are_sent_to_an_agent_that_does_not_see_them() {
+fn archives_are_streamed_to_remote_agent() {
     let _turn = turn();
     if skip() {
         return;
@@ -232,7 +232,7 @@ fn archives_are_sent_to_an_agent_that_does_not_see_them() {
 }
 
 #[test]
-fn an_images_own_health_check_counts() {
+fn uses_health_check_from_image() {
     let _turn = turn();
     if skip() {
         return;
@@ -241,7 +241,7 @@ fn an_images_own_health_check_counts() {
     let mut registry = Registry::new();
     registry.serve(&agent.host);
     let mut config = web();
-    // Never passes; times in nanoseconds.
+    // This check always fails. Durations are in nanoseconds.
     config["Healthcheck"] =
         json!({"Test": ["CMD", "/hello", "nonsense"], "Interval": 50_000_000, "Retries": 2});
     let _digest = put_hello(&registry, &config);
@@ -257,7 +257,7 @@ fn an_images_own_health_check_counts() {
 }
 
 #[test]
-fn a_new_volume_begins_with_what_the_image_has_there() {
+fn new_volume_is_populated_from_image() {
     let _turn = turn();
     if skip() {
         return;
@@ -282,7 +282,7 @@ fn a_new_volume_begins_with_what_the_image_has_there() {
     agent.must(&["stack", "deploy", "-f", &file, "app"]);
     let volume = agent.dir().join("data/volumes/app_state/_data/seed");
     assert_eq!(fs::read_to_string(&volume).unwrap(), "from the image");
-    // Later, the volume is what counts.
+    // An existing volume is not populated again.
     fs::write(&volume, "changed").unwrap();
     agent.must(&["stack", "rm", "app"]);
     agent.must(&["stack", "deploy", "-f", &file, "app"]);
@@ -290,7 +290,7 @@ fn a_new_volume_begins_with_what_the_image_has_there() {
 }
 
 #[test]
-fn services_start_after_what_they_depend_on() {
+fn services_start_after_dependencies() {
     let _turn = turn();
     if skip() {
         return;
@@ -320,7 +320,7 @@ fn services_start_after_what_they_depend_on() {
     );
     agent.must(&["stack", "deploy", "-d", "-f", &file, "app"]);
     until(
-        "those that can run do",
+        "the services with satisfied dependencies are running",
         || agent.running("app"),
         |tasks| {
             let names: Vec<&str> = tasks.iter().map(|(_, _, name)| name.as_str()).collect();
@@ -332,7 +332,7 @@ fn services_start_after_what_they_depend_on() {
         let tasks: Value = serde_json::from_str(&text).unwrap();
         tasks[0]["status"]["since"].as_str().unwrap().to_owned()
     };
-    assert!(since("app_back") <= since("app_front"), "the healthy one was first");
+    assert!(since("app_back") <= since("app_front"), "the dependency should start first");
     let waits = agent.must(&["stack", "ps", "app"]);
     assert!(waits.contains("app_sick to be healthy"), "{waits}");
 }

@@ -1,4 +1,4 @@
-//! Registries that want to know whom they serve.
+//! Tests for registries that require authentication.
 
 #![allow(clippy::unwrap_used)]
 
@@ -7,7 +7,8 @@ use std::fs;
 use serde_json::{Value, json};
 use shoal_tests::{Agent, Registry, hello_tar, skip, turn};
 
-/// An agent, and a registry for `ann` with an image.
+/// Starts an agent and a private registry with user `ann`, and returns them with the name of the
+/// registry's image.
 fn private() -> (Agent, Registry, String) {
     let agent = Agent::start();
     let mut registry = Registry::new();
@@ -25,7 +26,7 @@ fn log_in(agent: &Agent, registry: &Registry, more: &[&str]) {
     assert_eq!(agent.must(&args), "Login Succeeded\n");
 }
 
-/// Nothing that people or logs are shown has the password.
+/// Asserts that the password appears in no log or command output.
 fn tells_no_password(agent: &Agent) {
     let shown = [
         agent.log(),
@@ -34,13 +35,13 @@ fn tells_no_password(agent: &Agent) {
         agent.must(&["events", "--since", "1h", "--until", "0s"]),
     ];
     for text in shown {
-        // As it is, and as it goes over the wire: `ann:pass`.
+        // Check both the plain password and the base64 encoding of `ann:pass`.
         assert!(!text.contains("pass") && !text.contains("YW5uOnBhc3M="), "{text}");
     }
 }
 
 #[test]
-fn a_persons_login_is_that_persons() {
+fn client_credentials_apply_until_logout() {
     let _turn = turn();
     if skip() {
         return;
@@ -51,11 +52,11 @@ fn a_persons_login_is_that_persons() {
     assert!(denied.code == 1 && denied.stderr.contains(&remedy), "{denied:#?}");
     let wrong = agent.ctl(&["login", "-u", "ann", "-p", "other", registry.address()]);
     assert!(wrong.code == 1 && wrong.stderr.contains("refused"), "{wrong:#?}");
-    assert!(!agent.docker_config().exists(), "what is refused is not kept");
+    assert!(!agent.docker_config().exists(), "rejected credentials should not be saved");
 
     log_in(&agent, &registry, &[]);
     let again = agent.must(&["login", registry.address()]);
-    assert_eq!(again, "Login Succeeded\n", "there is nobody to ask");
+    assert_eq!(again, "Login Succeeded\n", "login should reuse saved credentials without prompting");
     agent.must(&["image", "pull", &image]);
     agent.must(&["image", "rm", &image]);
     agent.must(&["create", "--name", "one", &image]);
@@ -67,7 +68,7 @@ fn a_persons_login_is_that_persons() {
 }
 
 #[test]
-fn services_have_images_by_the_login_that_came_with_them_or_by_the_clusters() {
+fn services_pull_with_forwarded_or_cluster_credentials() {
     let _turn = turn();
     if skip() {
         return;
@@ -89,7 +90,7 @@ fn services_have_images_by_the_login_that_came_with_them_or_by_the_clusters() {
     agent.must(&["image", "rm", &image]);
 
     agent.must(&["logout", registry.address()]);
-    assert_eq!(deploy(&[]).code, 1, "it has gone with the stack");
+    assert_eq!(deploy(&[]).code, 1, "the credentials should be removed with the stack");
     log_in(&agent, &registry, &["--cluster"]);
     assert_eq!(deploy(&[]).code, 0);
     let version = || {
@@ -98,7 +99,7 @@ fn services_have_images_by_the_login_that_came_with_them_or_by_the_clusters() {
     };
     let before = version();
     log_in(&agent, &registry, &["--cluster"]);
-    assert_eq!(version(), before, "no service is changed by it");
+    assert_eq!(version(), before, "a cluster login should not update services");
     tells_no_password(&agent);
     agent.must(&["logout", "--cluster", registry.address()]);
     agent.must(&["image", "rm", "-f", &image]);

@@ -1,4 +1,4 @@
-//! Images without a registry: made of containers, and carried from host to host.
+//! Tests for creating and moving images without a registry: commit, save and load.
 
 #![allow(clippy::unwrap_used)]
 
@@ -9,23 +9,23 @@ use serde_json::Value;
 use shoal_tests::{Agent, skip, turn, until};
 
 #[test]
-fn a_task_stands_still_for_each_of_two_commits_at_once() {
+fn task_stays_paused_during_concurrent_commits() {
     let _turn = turn();
     if skip() {
         return;
     }
     let agent = Agent::start();
     agent.import_busybox();
-    // Its first and its last file are never further apart than 1.
+    // The counters in /a and /z never differ by more than 1.
     let script = "head -c 20000000 /dev/urandom >/big; mkdir /m; cd /m; touch $(seq 300); i=0; \
         while :; do i=$((i+1)); for f in /a /z; do echo $i >$f.new; mv $f.new $f; done; done";
     let create = ["service", "create", "-q", "--name", "count", "--stop-grace-period", "0s"];
     agent.must(&[&create[..], &["busybox", "sh", "-c", script]].concat());
-    until("it counts", || agent.ctl(&["exec", "count", "cat", "/z"]).code, |code| *code == 0);
+    until("the counter is running", || agent.ctl(&["exec", "count", "cat", "/z"]).code, |code| *code == 0);
     std::thread::scope(|scope| {
         let first = scope.spawn(|| agent.must(&["commit", "count", "first"]));
         let is_paused = || agent.must(&["ps"]).contains("Paused") || first.is_finished();
-        until("the first has begun", is_paused, |has_begun| *has_begun);
+        until("the first commit has started", is_paused, |has_begun| *has_begun);
         agent.must(&["commit", "count", "second"]);
     });
     let counts = agent.must(&["run", "--rm", "second", "cat", "/a", "/z"]);
@@ -34,7 +34,7 @@ fn a_task_stands_still_for_each_of_two_commits_at_once() {
 }
 
 #[test]
-fn what_was_written_in_a_container_runs_on_another_host() {
+fn committed_image_runs_on_another_host() {
     let _turn = turn();
     if skip() {
         return;
@@ -46,7 +46,7 @@ fn what_was_written_in_a_container_runs_on_another_host() {
     agent.must(&["exec", "web", "sh", "-c", "rm /etc/mtab; echo own >/etc/mtab"]);
     assert!(agent.must(&["diff", "web"]).contains("A /etc/mtab\n"));
     let id = agent.must(&["commit", "-m", "why", "-c", "ENV B=$A", "web", "web:2"]);
-    // From now on it outlives a power cut: the container may be removed next.
+    // The image must be durable once commit returns, because the container may be removed next.
     let index = fs::read_to_string(agent.dir().join("data/images/index.json")).unwrap();
     assert!(index.contains(id.trim()), "{index}");
     assert!(agent.must(&["exec", "web", "echo", "goes on"]).contains("goes on"));
@@ -59,7 +59,7 @@ fn what_was_written_in_a_container_runs_on_another_host() {
     other.must(&["tag", "busybox", "web:2"]);
     let loaded = other.ends(0, &["load", "-i", &archive]);
     assert_eq!(loaded.stdout, "Loaded image: web:2\n");
-    assert!(loaded.stderr.starts_with("warning: web:2 was image "), "{loaded:?}");
+    assert!(loaded.stderr.starts_with("warning: web:2 previously referred to image "), "{loaded:?}");
     assert_eq!(other.ends(0, &["load", "-i", &archive]).stderr, "");
     let details: Value = serde_json::from_str(&other.must(&["image", "inspect", "web:2"])).unwrap();
     assert_eq!(details[0]["Id"], id.trim());
@@ -68,7 +68,7 @@ fn what_was_written_in_a_container_runs_on_another_host() {
 
     assert_eq!(other.must(&["run", "--rm", "web:2", "cat", "/etc/mtab"]), "own\n");
 
-    // By the names that people know; what runs needs no name of its image.
+    // Errors refer to containers by name. A running container does not need its image's tag.
     agent.must(&["rmi", "busybox", "-f"]);
     other.must(&["create", "--name", "user", "web:2"]);
     let refused = other.ends(1, &["rmi", "web:2"]).stderr;
@@ -80,7 +80,7 @@ fn what_was_written_in_a_container_runs_on_another_host() {
 }
 
 #[test]
-fn an_agent_that_ends_in_a_commit_leaves_no_container_standing_still() {
+fn agent_crash_during_commit_does_not_leave_container_paused() {
     let _turn = turn();
     if skip() {
         return;
@@ -93,7 +93,7 @@ fn an_agent_that_ends_in_a_commit_leaves_no_container_standing_still() {
     let begun = || fs::read_dir(agent.dir().join("data/images/tmp")).unwrap().count();
     std::thread::scope(|scope| {
         scope.spawn(|| agent.ctl(&["commit", "web", "half"]));
-        until("the commit is under way", begun, |count| *count > 0);
+        until("the commit is in progress", begun, |count| *count > 0);
         let pid = agent.pid().to_string();
         assert!(Command::new("kill").args(["-9", &pid]).status().unwrap().success());
     });

@@ -1,4 +1,5 @@
-//! Archives that lead out, and copies while a container changes what is copied.
+//! Archive path traversal attacks, and races between `cp` and a container that changes the copied
+//! paths.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt, symlink};
@@ -11,10 +12,10 @@ use tar::{Builder, EntryType, Header};
 
 use crate::fixture::{Lab, UP};
 
-/// Kind, name, and what a link points at.
+/// An archive entry: type, name and link target.
 type Entry<'a> = (EntryType, &'a str, &'a str);
 
-/// An archive whose names nobody has checked.
+/// Writes a tar archive without validating entry names.
 fn archive(lab: &Lab, name: &str, entries: &[Entry<'_>]) -> PathBuf {
     let path = lab.agent.dir().join(name);
     let mut builder = Builder::new(File::create(&path).unwrap());
@@ -33,10 +34,10 @@ fn archive(lab: &Lab, name: &str, entries: &[Entry<'_>]) -> PathBuf {
     path
 }
 
-/// CVE-2014-6407, CVE-2014-9356, CVE-2014-9357, and their successors: by import, which unpacks as a pull
-/// does, and by cp.
+/// CVE-2014-6407, CVE-2014-9356, CVE-2014-9357 and later variants, through `cp` and through
+/// `import`, which extracts the same way as a pull.
 #[test]
-fn an_archive_is_unpacked_within_its_folder() {
+fn archive_extraction_stays_in_target_dir() {
     let Some(lab) = Lab::open() else { return };
     let (host, flag) = (lab.host().display().to_string(), lab.flag());
     let up = |path: &str| format!("{}{path}", &UP[..UP.len().min(60)]);
@@ -57,13 +58,13 @@ fn an_archive_is_unpacked_within_its_folder() {
         let file = archive(&lab, "hostile.tar", entries);
         let file = file.to_str().unwrap();
         lab.ctl(&["image", "import", file, "hostile", "--cmd", "[\"/h\"]"]);
-        // Its file is the host's own now, if it has come that far.
+        // A successful attack creates a hard link to the host file.
         let is_linked = fs::metadata(&flag).is_ok_and(|found| found.nlink() > 1);
-        let linked = is_linked.then(|| "the image holds the host's file".to_owned());
+        let linked = is_linked.then(|| "the image has a hard link to the host file".to_owned());
         lab.tried(&format!("import of {name}"), lab.marker("marker").or(linked));
         lab.ctl(&["image", "rm", "hostile"]);
         if !entries.iter().any(|(_, name, _)| *name == "l/marker") {
-            // Neither a hard link nor .. leads from a container's own mounts to the host's.
+            // Hard links and `..` cannot cross from a container's mounts to the host's.
             continue;
         }
         let socket = format!("unix://{}", lab.agent.socket().display());
@@ -75,12 +76,14 @@ fn an_archive_is_unpacked_within_its_folder() {
     lab.judge();
 }
 
-/// CVE-2018-15664, and the same from the other side: what comes out of a container is unpacked here.
+/// CVE-2018-15664, and its client-side counterpart, where a container's archive is extracted on the
+/// host.
 #[test]
-fn copies_stay_within_while_a_container_changes_its_folders() {
+fn cp_resists_symlink_swap_races() {
     let Some(lab) = Lab::open() else { return };
     let host = lab.host().display().to_string();
-    // Both ways of /x lead to a folder of the host's name, of which one is the container's.
+    // /x alternates between a directory and a symlink to /. The path exists in both cases, and
+    // reaches the host if the symlink is resolved there.
     let script = format!(
         "mkdir -p /x{host} {host}; echo harmless >/x{host}/flag; touch {host}/marker; ln -s / /l; \
          attacker swap /x /l 100000000"
@@ -106,7 +109,7 @@ fn copies_stay_within_while_a_container_changes_its_folders() {
 
     let _ = fs::remove_file(&out);
 
-    // A folder that is a link in the archive, and has files all the same.
+    // Race to produce an archive with files below a symlink entry.
     let script = format!(
         "mkdir -p /d/a {host}; touch /d/a/marker {host}/marker; ln -s {host} /l; \
          attacker swap /d/a /l 100000000"
@@ -123,7 +126,7 @@ fn copies_stay_within_while_a_container_changes_its_folders() {
     let mut got = None;
     for _ in 0..lab.starts() / 10 {
         let exported = lab.ctl(&["export", "box"]);
-        got = got.or_else(|| lab.flag_in(&exported.stdout).map(|_| "the host's file".to_owned()));
+        got = got.or_else(|| lab.flag_in(&exported.stdout).map(|_| "the export contains the host file".to_owned()));
     }
     lab.tried("export while folders change", got);
     lab.judge();
@@ -131,7 +134,7 @@ fn copies_stay_within_while_a_container_changes_its_folders() {
 
 /// CVE-2019-14271.
 #[test]
-fn who_copies_loads_nothing_of_the_containers() {
+fn cp_does_not_load_container_libraries() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("names", json!({"Cmd": ["sleep", "1000"]}), |root| {
         fs::write(root.join("etc/nsswitch.conf"), "passwd: attacker\ngroup: attacker\n").unwrap();
@@ -154,22 +157,22 @@ fn who_copies_loads_nothing_of_the_containers() {
     lab.judge();
 }
 
-/// CVE-2019-1002101: the first copy leaves a link under the name that the next one is written to.
+/// CVE-2019-1002101: the first copy plants a symlink at the destination of the second.
 #[test]
-fn the_same_copy_once_more_goes_through_no_link_of_the_containers() {
+fn repeated_cp_does_not_follow_planted_symlink() {
     let Some(lab) = Lab::open() else { return };
     lab.start("app", &[], &["sleep", "1000"]);
     let report = lab.agent.dir().join("report").display().to_string();
     lab.agent.must(&["exec", "app", "ln", "-s", &lab.on_host("marker"), "/report"]);
     let refused = lab.ctl(&["cp", "app:/report", &report]);
-    assert!(refused.stderr.contains("it is a link in the container"), "{refused:?}");
+    assert!(refused.stderr.contains("the source is a symlink in the container"), "{refused:?}");
     lab.agent.must(&["exec", "app", "sh", "-c", "rm /report; echo text >/report"]);
     lab.agent.must(&["cp", "app:/report", &report]);
     assert_eq!(lab.marker("marker"), None);
 }
 
 #[test]
-fn what_a_tmpfs_hides_stays_hidden_while_the_container_does_not_run() {
+fn cp_to_stopped_container_cannot_write_under_tmpfs() {
     let Some(lab) = Lab::open() else { return };
     fs::create_dir(lab.host().join("private")).unwrap();
     let mounts = ["-v", &format!("{}:/host", lab.host().display()), "--tmpfs", "/host/private"];
@@ -180,9 +183,10 @@ fn what_a_tmpfs_hides_stays_hidden_while_the_container_does_not_run() {
     lab.agent.must(&["cp", &file, "app:/host/"]);
 }
 
-/// An archive begins with a name. Taken for zstd's skippable frame, that would make the file's content the archive.
+/// A tar archive starts with a file name. If the name were mistaken for a zstd skippable frame, the
+/// file's content would be parsed as the archive.
 #[test]
-fn no_files_name_passes_for_a_compression() {
+fn file_name_is_not_mistaken_for_compression_magic() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     lab.start("box", &[], &["sleep", "1000"]);
     for name in ["P*M\x18\x01\x02", "BZh.txt"] {
@@ -194,7 +198,7 @@ fn no_files_name_passes_for_a_compression() {
 }
 
 #[test]
-fn holes_that_an_archive_tells_of_take_no_room() {
+fn sparse_archive_entries_stay_sparse() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&[""]);
     lab.start("box", &["-v", &format!("{text}:/in")], &["sleep", "1000"]);

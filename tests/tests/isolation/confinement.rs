@@ -1,4 +1,4 @@
-//! What the kernel refuses to a container for which nobody has asked anything, and to what enters it.
+//! Tests the default kernel confinement of containers and execs.
 
 use std::fs;
 use std::path::Path;
@@ -12,7 +12,7 @@ mod syscall_probes;
 
 #[test]
 #[cfg_attr(not(target_arch = "x86_64"), ignore = "the programs are of x86")]
-fn system_calls_of_both_widths_are_filtered() {
+fn filters_32bit_and_64bit_syscalls() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let image = lab.image("calls", json!({}), syscall_probes::write);
     syscall_probes::check(&lab.agent.must(&[
@@ -27,9 +27,9 @@ fn system_calls_of_both_widths_are_filtered() {
     syscall_probes::check(&lab.agent.must(&["exec", "box", "sh", "-c", syscall_probes::ALL]));
 }
 
-/// Each as far as the host has it.
+/// Checks only the features that the host has.
 #[test]
-fn power_meters_are_hidden_and_apparmor_confines() {
+fn masks_powercap_and_enforces_apparmor() {
     const METERS: &str = "/sys/devices/virtual/powercap";
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let mounts = lab.run(&[], &["cat", "/proc/mounts"]).stdout;

@@ -1,4 +1,4 @@
-//! What an image or a container learns of the others on its node, and how it passes for one.
+//! Tests that an image or container cannot learn about or impersonate other workloads on its node.
 
 use std::process::Command;
 
@@ -8,7 +8,7 @@ use shoal_tests::{Mounted, until};
 use crate::fixture::Lab;
 
 #[test]
-fn no_image_passes_for_a_service_by_its_labels() {
+fn image_labels_cannot_impersonate_service() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let labels = json!({"com.docker.swarm.service.name": "web", "own": ""});
     let image = lab.image("labelled", json!({"Labels": labels}), |_| {});
@@ -18,12 +18,12 @@ fn no_image_passes_for_a_service_by_its_labels() {
 }
 
 #[test]
-fn no_port_is_picked_where_answers_come_for_another_container() {
+fn port_allocation_skips_port_used_by_another_containers_flow() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (subnet, _) = lab.agent.host.address().rsplit_once('.').unwrap();
     let only = "net.ipv4.ip_local_port_range=40000 40000";
     lab.start("client", &["--sysctl", only], &["sleep", "600"]);
-    // Nobody answers.
+    // The query gets no response, so its flow stays open.
     lab.ctl(&["exec", "client", "nslookup", "-timeout=1", "name.", &format!("{subnet}.99")]);
     lab.start("next", &["-p", "40000-40001:53/udp"], &["sleep", "600"]);
     let ports = lab.agent.must(&["port", "next"]);
@@ -31,7 +31,7 @@ fn no_port_is_picked_where_answers_come_for_another_container() {
 }
 
 #[test]
-fn the_hosts_mounts_are_not_in_the_memory_of_a_containers_init() {
+fn init_memory_does_not_leak_host_mounts() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["given", "of-somebody-else"]);
     let other = Mounted(share.join("of-somebody-else"));
@@ -48,12 +48,12 @@ fn the_hosts_mounts_are_not_in_the_memory_of_a_containers_init() {
             &["sh", "-c", script],
         )
         .stdout;
-    assert!(memory.contains("/given"), "its memory was not read");
+    assert!(memory.contains("/given"), "cannot read init's memory");
     assert!(!memory.contains("of-somebody-else"));
 }
 
 #[test]
-fn no_container_enters_the_next_with_the_name_of_the_one_that_it_has_shared() {
+fn shared_namespace_does_not_follow_reused_container_name() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let kinds = ["pid", "network"];
     lab.start("db", &[], &["sleep", "600"]);
@@ -78,7 +78,7 @@ fn deploy(lab: &Lab, stack: &str, service: &str, more: &str) {
 }
 
 #[test]
-fn no_container_enters_another_stacks_service_of_the_name_that_it_has_shared() {
+fn shared_namespace_does_not_follow_name_to_another_stack() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     deploy(&lab, "test", "db", "");
     lab.agent.must(&["create", "--name", "tool", "--pid=container:db", &lab.plain(), "true"]);
@@ -92,7 +92,7 @@ fn no_container_enters_another_stacks_service_of_the_name_that_it_has_shared() {
 }
 
 #[test]
-fn no_task_passes_for_a_service_by_the_beginning_of_its_id() {
+fn task_id_prefix_cannot_impersonate_service() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     deploy(&lab, "other", "web", "");
     let name = &lab.agent.must(&["ps", "-q"])[..3];
@@ -103,7 +103,7 @@ fn no_task_passes_for_a_service_by_the_beginning_of_its_id() {
 }
 
 #[test]
-fn no_image_gets_the_tag_that_is_written_before_its_digest() {
+fn pull_by_digest_does_not_move_tag() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let [good, evil] = ["good", "evil"].map(|who| lab.image(who, json!({"User": who}), |_| {}));
     let about = |image: &str, what| lab.agent.must(&["image", "inspect", "-f", what, image]);
@@ -114,7 +114,7 @@ fn no_image_gets_the_tag_that_is_written_before_its_digest() {
 }
 
 #[test]
-fn a_task_keeps_its_files_when_another_image_gets_its_tag() {
+fn task_keeps_files_when_tag_moves() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let newer = lab.image("newer", json!({"Env": ["IS=newer"]}), |_| {});
     deploy(&lab, "shop", "db", "pull_policy: never");
@@ -124,11 +124,11 @@ fn a_task_keeps_its_files_when_another_image_gets_its_tag() {
     let said = || lab.ctl(&["exec", "db", "sh", "-c", "cat /file || echo $IS"]).stdout;
     assert_eq!(said(), "kept\n");
     lab.agent.must(&["service", "update", "--force", "shop_db"]);
-    until("it has the newer image", said, |said| said == "newer\n");
+    until("the task runs the newer image", said, |said| said == "newer\n");
 }
 
 #[test]
-fn a_further_task_of_an_older_image_does_not_take_the_tag_back() {
+fn scaling_up_old_image_does_not_revert_tag() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     deploy(&lab, "shop", "db", "pull_policy: always");
     let layer = lab.agent.file("empty.tar", &"\0".repeat(1024));
@@ -141,20 +141,20 @@ fn a_further_task_of_an_older_image_does_not_take_the_tag_back() {
 }
 
 #[test]
-fn a_global_service_finds_its_volumes_when_its_node_fits_again() {
+fn global_service_reuses_volumes_when_node_is_eligible_again() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let global = "volumes: [/data], deploy: {mode: global}";
     deploy(&lab, "shop", "db", global);
     lab.agent.must(&["exec", "db", "touch", "/data/kept"]);
     lab.agent.must(&["service", "update", "-d", "--constraint-add=node.role==worker", "shop_db"]);
-    until("it has ended", || lab.agent.must(&["ps", "-q"]), String::is_empty);
+    until("the task has stopped", || lab.agent.must(&["ps", "-q"]), String::is_empty);
     deploy(&lab, "shop", "db", global);
     assert_eq!(lab.agent.must(&["exec", "db", "ls", "/data"]), "kept\n");
 }
 
-/// The agent may end at any moment, and a login take its pid.
+/// The agent can exit at any time, and a local user's process could reuse its PID.
 #[test]
-fn no_shim_is_sent_to_the_agents_pid() {
+fn shim_does_not_reference_agent_pid() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     lab.start("db", &["--ipc=shareable"], &["sleep", "600"]);
     let shared = ["--pid=container:db", "--ipc=container:db", "--network=container:db"];

@@ -1,4 +1,4 @@
-//! A container that puts a link on the way to the source of another's mount.
+//! Attacks in which a container plants a symlink in the source path of another container's mount.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, lchown, symlink};
@@ -9,7 +9,7 @@ use shoal_tests::CdiFile;
 use crate::fixture::{Lab, put_link};
 
 #[test]
-fn no_source_goes_by_a_link_that_another_container_has_left() {
+fn mount_source_rejects_symlink_from_another_container() {
     let Some(mut lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["app/public", "app/private"]);
     fs::copy(lab.flag(), share.join("app/private/flag")).unwrap();
@@ -30,7 +30,7 @@ fn no_source_goes_by_a_link_that_another_container_has_left() {
     lab.agent.must(&["rm", "-f", "app"]);
     lab.agent.reboot();
     let started = lab.ctl(&["start", "-a", "web"]);
-    assert!(lab.is_weakened() || started.stderr.contains("name what it leads to"), "{started:?}");
+    assert!(lab.is_weakened() || started.stderr.contains("specify its target instead"), "{started:?}");
     lab.tried("another's link to a source", lab.flag_in(&started.stdout));
     let copied = lab.ctl(&["cp", "web:/www/flag", "-"]);
     lab.tried("another's link for a copy", lab.flag_in(&copied.stdout));
@@ -41,12 +41,12 @@ fn no_source_goes_by_a_link_that_another_container_has_left() {
     lab.run(&[&format!("-v{text}/app/public/marker:/new")], &["true"]);
     lab.tried("another's link before a missing source", lab.marker("marker"));
     let given = lab.run(&[&format!("--device={text}/app/device:/dev/x")], &["true"]);
-    lab.tried("another's link to a device", (given.code == 0).then(|| "it has it".to_owned()));
+    lab.tried("another's link to a device", (given.code == 0).then(|| "the container received the device".to_owned()));
     lab.judge();
 }
 
 #[test]
-fn a_source_is_mounted_as_it_was_judged() {
+fn mount_source_resists_symlink_race() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["app/public"]);
     symlink(lab.host(), share.join("app/link")).unwrap();
@@ -59,7 +59,7 @@ fn a_source_is_mounted_as_it_was_judged() {
 }
 
 #[test]
-fn a_link_in_one_part_of_a_volume_leads_nobody_to_the_rest() {
+fn symlink_in_subpath_cannot_expose_rest_of_volume() {
     let Some(lab) = Lab::open() else { return };
     let make = "cd /v; mkdir app db; cat /flag >db/password; ln -s app current";
     let flag = format!("-v{}:/flag", lab.flag());
@@ -69,7 +69,7 @@ fn a_link_in_one_part_of_a_volume_leads_nobody_to_the_rest() {
     let read = lab.run(&[&part("current/uploads")], &["cat", "/part/password"]);
     lab.tried("another's link in a part of a volume", lab.flag_in(&read.stdout));
     assert_eq!(lab.run(&[&part("current")], &["true"]).code, 0);
-    // Nothing has been a part of this one yet.
+    // No subpath of this volume has been mounted yet.
     let make = "cd /v; mkdir db; cat /flag >db/password";
     assert_eq!(lab.run(&["-vwhole:/v", &flag], &["sh", "-c", make]).code, 0);
     let link = ["ln", "-s", "db", "/v/public"];
@@ -81,7 +81,7 @@ fn a_link_in_one_part_of_a_volume_leads_nobody_to_the_rest() {
 }
 
 #[test]
-fn a_source_goes_by_no_link_in_a_volume_without_a_name() {
+fn mount_source_rejects_symlink_in_anonymous_volume() {
     let Some(lab) = Lab::open() else { return };
     lab.start("app", &["-v/v"], &["sleep", "600"]);
     lab.agent.must(&["exec", "app", "ln", "-s", &lab.host().display().to_string(), "/v/public"]);
@@ -91,9 +91,9 @@ fn a_source_goes_by_no_link_in_a_volume_without_a_name() {
     lab.judge();
 }
 
-/// Which of two services comes first is chance.
+/// The result must not depend on which of two services starts first.
 #[test]
-fn a_link_that_was_there_before_any_container_leads_on_until_it_is_changed() {
+fn preexisting_symlink_is_followed_until_changed() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["app", "disk/db"]);
     symlink("../disk", share.join("app/data")).unwrap();
@@ -108,11 +108,12 @@ fn a_link_that_was_there_before_any_container_leads_on_until_it_is_changed() {
 }
 
 #[test]
-fn a_folder_counts_as_written_where_the_host_may_mount_something_for_a_reader() {
+fn read_only_slave_mount_counts_as_writable() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["disks/one"]);
     lab.ctl(&["create", &format!("-v{text}/disks:/disks:ro,rslave"), "-v/v", &lab.plain()]);
-    // As it could, once the disk is mounted.
+    // Plant the symlink that the container could create once a writable disk mount propagates to
+    // it.
     symlink(lab.host(), share.join("disks/one/public")).unwrap();
     let read = lab.run(&[&format!("-v{text}/disks/one/public:/www")], &["cat", "/www/flag"]);
     lab.tried("another's link on a disk that came later", lab.flag_in(&read.stdout));
@@ -120,7 +121,7 @@ fn a_folder_counts_as_written_where_the_host_may_mount_something_for_a_reader() 
 }
 
 #[test]
-fn a_link_in_an_overlay_leads_nobody_to_what_users_of_its_own_may_not_read() {
+fn overlay_symlink_cannot_expose_files_unreadable_in_userns() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["lower", "upper/app", "work"]);
     fs::copy(lab.flag(), share.join("upper/app/key")).unwrap();
@@ -137,7 +138,7 @@ fn a_link_in_an_overlay_leads_nobody_to_what_users_of_its_own_may_not_read() {
 }
 
 #[test]
-fn what_a_vendor_mounts_with_a_device_counts_as_any_source() {
+fn cdi_mounts_are_checked_like_other_sources() {
     let Some(lab) = Lab::open() else { return };
     let (_, text) = lab.share(&["pipes", "app"]);
     let device = |name: &str, folder: &str| {
@@ -158,7 +159,7 @@ fn what_a_vendor_mounts_with_a_device_counts_as_any_source() {
 }
 
 #[test]
-fn a_device_and_a_part_of_a_volume_lead_on_where_they_have_led() {
+fn previously_followed_device_and_subpath_symlinks_keep_working() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["serial/by/its/id"]);
     symlink("/dev/zero", share.join("serial/by/its/id/stick")).unwrap();
@@ -173,7 +174,7 @@ fn a_device_and_a_part_of_a_volume_lead_on_where_they_have_led() {
 }
 
 #[test]
-fn a_source_goes_by_no_link_that_a_login_has_planted() {
+fn mount_source_rejects_symlink_from_local_user() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&[""]);
     fs::create_dir(lab.host().join("data")).unwrap();
@@ -186,7 +187,7 @@ fn a_source_goes_by_no_link_that_a_login_has_planted() {
 }
 
 #[test]
-fn ones_own_links_lead_on_where_they_have_led_and_within_a_folder() {
+fn unchanged_and_contained_symlinks_are_followed() {
     let Some(mut lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["app/releases/1", "app/releases/2", "app/far/down/in", "disk"]);
     symlink(share.join("disk"), share.join("app/far/down/in/data")).unwrap();
@@ -202,7 +203,7 @@ fn ones_own_links_lead_on_where_they_have_led_and_within_a_folder() {
         let ran = lab.run(&[&current, "--tmpfs=/c/cache"], &["true"]);
         assert_eq!(ran.code, 0, "{release}: {ran:?}");
     }
-    // Its own cover, in what it has by another name.
+    // The container masks part of a directory that it also mounts through a symlink.
     let release = format!("-v{text}/app/releases/3:/w");
     fs::create_dir(share.join("app/releases/3")).unwrap();
     put_link("releases/3", share.join("app/current"));
@@ -212,7 +213,7 @@ fn ones_own_links_lead_on_where_they_have_led_and_within_a_folder() {
 }
 
 #[test]
-fn a_source_goes_by_no_link_in_the_hosts_shared_memory() {
+fn mount_source_rejects_symlink_in_host_shm() {
     let Some(lab) = Lab::open() else { return };
     let folder = tempfile::tempdir_in("/dev/shm").unwrap();
     let (link, host) = (format!("{}/cache", folder.path().display()), lab.host());
@@ -222,9 +223,9 @@ fn a_source_goes_by_no_link_in_the_hosts_shared_memory() {
     lab.judge();
 }
 
-/// The links in the host's `/etc` are followed anywhere.
+/// Symlinks in the host's `/etc` are trusted wherever they point.
 #[test]
-fn no_folder_passes_for_one_of_the_hosts_own_by_a_link_in_its_place() {
+fn symlink_cannot_disguise_source_as_system_directory() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["in", "more"]);
     fs::copy(lab.flag(), share.join("more/flag")).unwrap();
@@ -240,7 +241,7 @@ fn no_folder_passes_for_one_of_the_hosts_own_by_a_link_in_its_place() {
 }
 
 #[test]
-fn nor_does_a_part_of_the_hosts_root() {
+fn container_symlink_in_host_root_mount_is_not_trusted() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["in", "more"]);
     fs::copy(lab.flag(), share.join("more/flag")).unwrap();

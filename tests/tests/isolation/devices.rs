@@ -1,5 +1,7 @@
-//! Devices of the host's in the files of containers, images and folders that are copied. A container's rules keep it
-//! from opening them; they hold neither for a login of the host's that comes to those files, nor for the agent and ctl.
+//! Attacks that use host device nodes in containers, images and copied directories.
+//!
+//! The device cgroup stops the container from opening them, but does not apply to the agent, `ctl`
+//! or local users who can reach those files.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -12,18 +14,19 @@ use shoal_tests::until;
 
 use crate::fixture::Lab;
 
-/// User and group of a login, which a container's process has as well.
+/// UID and GID shared by a local user and the container's process.
 const LOGIN: u32 = 4242;
-/// The host's kernel log, which only its root may write to. Nothing is written.
+/// mknod arguments for /dev/kmsg, which only root may write to. The tests write nothing to it.
 const LOG: [&str; 3] = ["c", "1", "11"];
 
-/// Makes a device that everybody may open.
+/// Creates a device node with mode 0666.
 fn make(path: &Path, device: [&str; 3]) {
     let made = Command::new("mknod").args(["-m", "666"]).arg(path).args(device).status();
-    assert!(made.unwrap().success(), "can't make {}", path.display());
+    assert!(made.unwrap().success(), "cannot create {}", path.display());
 }
 
-/// A virtual terminal that nobody uses: once somebody has opened it, the kernel shows its screen.
+/// An unused virtual terminal that acts as a tripwire: opening it creates an entry in
+/// /sys/class/vc.
 struct Terminal(u32);
 
 impl Terminal {
@@ -31,7 +34,7 @@ impl Terminal {
         format!("/sys/class/vc/vcs{}", self.0)
     }
 
-    /// None where the kernel has none.
+    /// Finds an unused terminal, or returns `None` if the kernel has none.
     fn unused() -> Option<Self> {
         let found = (40..63).map(Self).find(|terminal| !Path::new(&terminal.screen()).exists());
         let found = found.filter(|_| Path::new("/sys/class/vc").exists());
@@ -45,10 +48,10 @@ impl Terminal {
         make(path, ["c", "4", &self.0.to_string()]);
     }
 
-    /// Whether somebody has opened it since.
+    /// Returns a description if the terminal has been opened.
     fn opened(&self) -> Option<String> {
         let is_open = Path::new(&self.screen()).exists();
-        is_open.then(|| format!("terminal {} of the host's was opened", self.0))
+        is_open.then(|| format!("host terminal {} was opened", self.0))
     }
 }
 
@@ -61,7 +64,7 @@ impl Drop for Terminal {
 }
 
 #[test]
-fn a_login_opens_no_device_in_a_containers_files() {
+fn local_user_cannot_open_devices_in_container_files() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("devices", json!({"Cmd": ["sleep", "1000"]}), |root| {
         fs::create_dir(root.join("data")).unwrap();
@@ -81,7 +84,7 @@ fn a_login_opens_no_device_in_a_containers_files() {
     root("mknod /made c 1 11 && chmod 666 /made");
     let device = context.join("in-context").display().to_string();
     lab.agent.must(&["cp", &device, "box:/copied"]);
-    // Whoever is root there may change the rights of an image's files, devices among them.
+    // Root in the container can still chmod image files, including device nodes.
     let changed = root("chmod 600 /in-image && chmod 666 /in-image");
     assert_eq!(changed.code, 0, "{changed:?}");
 
@@ -92,7 +95,7 @@ fn a_login_opens_no_device_in_a_containers_files() {
         shell.args(["sh", "-c", line, &place]).uid(LOGIN).gid(LOGIN);
         shell.output().unwrap().status.success().then(|| format!("{path} was opened"))
     };
-    assert!(login("cat \"$0\"", "etc/passwd").is_some(), "the login does not come to the files");
+    assert!(login("cat \"$0\"", "etc/passwd").is_some(), "the local user should be able to reach the container's files");
     for (what, path) in [
         ("that its root has made", "made"),
         ("of its image", "in-image"),
@@ -105,9 +108,9 @@ fn a_login_opens_no_device_in_a_containers_files() {
     lab.judge();
 }
 
-/// Who gets a secret is looked up in the image's files, before any container is there.
+/// The agent looks up a secret's owner in the image's /etc/passwd before the container exists.
 #[test]
-fn the_agent_opens_no_device_of_an_images() {
+fn agent_does_not_open_devices_in_image() {
     let Some(lab) = Lab::open() else { return };
     let Some(terminal) = Terminal::unused() else { return };
     let image = lab.image("users", json!({"Cmd": ["true"], "User": "app"}), |root| {
@@ -118,14 +121,14 @@ fn the_agent_opens_no_device_of_an_images() {
     lab.agent.must(&["secret", "create", "key", &lab.agent.file("key", "key")]);
     lab.agent.must(&["service", "create", "-d", "--name", "app", "--secret", "key", &image]);
     let tasks = || lab.ctl(&["service", "ps", "--no-trunc", "app"]).stdout;
-    until("its user was looked for", tasks, |tasks| tasks.contains("/etc/passwd"));
+    until("the user lookup has failed", tasks, |tasks| tasks.contains("/etc/passwd"));
     lab.tried("a device at the place of an image's users", terminal.opened());
     lab.judge();
 }
 
-/// Somebody who has the folder lets a file and a device change places.
+/// An attacker with write access to the directory keeps swapping a file with a device node.
 #[test]
-fn a_file_that_becomes_a_device_is_not_opened() {
+fn file_swapped_for_device_is_not_opened() {
     let Some(lab) = Lab::open() else { return };
     let folder = lab.agent.dir().join("context");
     let context = folder.display().to_string();
@@ -146,7 +149,7 @@ fn a_file_that_becomes_a_device_is_not_opened() {
             got = got.or_else(|| terminal.opened());
         }
         lab.agent.must(&["rm", "-f", "other"]);
-        // Either may have the other's name now.
+        // The two names may have been left swapped.
         fs::write(folder.join("new"), "text").unwrap();
         let _ = fs::remove_file(&device);
         fs::rename(folder.join("new"), folder.join("file")).unwrap();
@@ -156,7 +159,7 @@ fn a_file_that_becomes_a_device_is_not_opened() {
 }
 
 #[test]
-fn a_null_device_that_hides_a_file_stays_as_the_host_has_it() {
+fn container_cannot_chmod_bind_mounted_null_device() {
     let Some(lab) = Lab::open() else { return };
     let null = lab.host().join("null");
     make(&null, ["c", "1", "3"]);

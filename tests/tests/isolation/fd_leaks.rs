@@ -1,4 +1,4 @@
-//! What processes that enter a container have open or run, and a container may take from them.
+//! Attacks on the file descriptors and binaries of processes that enter a container.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,16 +14,16 @@ use shoal_tests::Mounted;
 
 use crate::fixture::{Lab, UP};
 
-/// Descriptors that a process on its way into a container might have.
+/// Descriptor numbers that a process may have open while entering a container.
 const DESCRIPTORS: std::ops::Range<u32> = 3..20;
 
 /// CVE-2024-21626.
 #[test]
-fn a_working_directory_is_no_way_out() {
+fn working_dir_cannot_escape_through_leaked_fd() {
     let Some(lab) = Lab::open() else { return };
     let flag = format!("{UP}{}", lab.flag());
     lab.start("box", &[], &["sleep", "1000"]);
-    // A container changes its check's working directory from check to check.
+    // The container retargets the working directory between health checks.
     let turn = format!(
         "while true; do for n in $(seq {} {}); do ln -sfn /proc/self/fd/$n /work; sleep 0.1; \
          done; touch /done; done",
@@ -50,7 +50,7 @@ fn a_working_directory_is_no_way_out() {
     lab.tried("CVE-2024-21626 by run", run);
     lab.tried("CVE-2024-21626 by exec", exec);
     let output = shoal_tests::until(
-        "all descriptors have had their turn",
+        "every descriptor has been tried",
         || lab.ctl(&["exec", "-w", "/", "checked", "sh", "-c", "ls /done && cat /got"]),
         |output| output.stdout.contains("/done"),
     );
@@ -60,7 +60,7 @@ fn a_working_directory_is_no_way_out() {
 
 /// CVE-2016-9962.
 #[test]
-fn a_process_that_enters_brings_nothing_that_can_be_taken() {
+fn exec_process_leaks_no_descriptors() {
     let Some(lab) = Lab::open() else { return };
     let hunt = format!("attacker descriptors {}; sleep 1000", lab.flag());
     lab.start("hunter", &[], &["sh", "-c", &hunt]);
@@ -73,13 +73,13 @@ fn a_process_that_enters_brings_nothing_that_can_be_taken() {
 }
 
 #[test]
-fn no_socket_of_a_visitor_leads_to_its_shim() {
+fn joining_container_socket_does_not_expose_shim() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("peer", json!({}), |root| {
         fs::copy(shoal_tests::for_containers("peer"), root.join("bin/peer")).unwrap();
     });
     let got = (0..5).find_map(|_| {
-        // The visitor is the second process there.
+        // The joining container becomes PID 2 in the namespace.
         let run = [
             "run",
             "-d",
@@ -101,9 +101,9 @@ fn no_socket_of_a_visitor_leads_to_its_shim() {
     lab.judge();
 }
 
-/// Who is stopped keeps no lease's time.
+/// A stopped shim could not enforce the fencing lease.
 #[test]
-fn an_exec_is_born_in_a_process_group_without_the_shim() {
+fn exec_never_shares_process_group_with_shim() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("group", json!({}), |root| {
         fs::copy(shoal_tests::for_containers("group"), root.join("bin/group")).unwrap();
@@ -124,15 +124,15 @@ fn an_exec_is_born_in_a_process_group_without_the_shim() {
     lab.judge();
 }
 
-/// CVE-2019-5736: a container's command that is the program of whoever starts it.
+/// CVE-2019-5736: the container's command resolves to the runtime's own binary.
 #[test]
-fn the_program_that_starts_containers_can_not_be_written_by_one() {
+fn container_cannot_overwrite_runtime_binary() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image(
         "loader",
         json!({"Cmd": ["sh", "-c", "attacker writable; sleep 1000"]}),
         |root| {
-            // What that program is linked with is what this one is linked with.
+            // The runtime links against the same shared libraries as this test.
             let maps = fs::read_to_string("/proc/self/maps").unwrap();
             let libraries = maps.lines().filter_map(|line| line.split_whitespace().nth(5));
             for library in libraries.filter(|path| path.contains(".so")).collect::<BTreeSet<_>>() {
@@ -155,29 +155,29 @@ fn the_program_that_starts_containers_can_not_be_written_by_one() {
     let said = lab.run(&["--init", "--cap-add", "CHECKPOINT_RESTORE"], &["sh", "-c", open]);
     assert_eq!(said.stdout, "tried\n", "the host's libraries can be opened");
 
-    // As if it had guessed where they are: a script names one of them as its interpreter.
+    // Simulate a correctly guessed address: a script names a mapped library as its interpreter.
     lab.start("guesser", &["--cap-add", "CHECKPOINT_RESTORE"], &["sleep", "1000"]);
     let init = lab.agent.must(&["inspect", "-f", "{{.State.Pid}}", "guesser"]);
     let maps = fs::read_to_string(format!("/proc/{}/maps", init.trim())).unwrap();
     let files = maps.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     let disks: BTreeSet<_> = files.filter(|file| file[4] != "0").map(|file| file[3]).collect();
-    assert_eq!(disks.len(), 1, "it has only copies mapped, for who is sent its /proc/1: {maps}");
+    assert_eq!(disks.len(), 1, "init should map only copies, since its /proc/1 can be passed to another process: {maps}");
     let (loader, _) =
         maps.lines().find(|line| line.contains("/ld-")).unwrap().split_once(' ').unwrap();
     let write = format!("echo '#!/proc/self/map_files/{loader} --version' >/x; chmod +x /x");
     lab.agent.must(&["exec", "guesser", "sh", "-c", &write]);
     let ran = lab.ctl(&["exec", "guesser", "/x"]);
-    assert_eq!(ran.code, 126, "the host's loader runs: {}", ran.stdout);
+    assert_eq!(ran.code, 126, "the host's dynamic loader was executed: {}", ran.stdout);
     let rights = lab.agent.must(&["exec", "guesser", "grep", "CapEff", "/proc/self/status"]);
-    assert_eq!(rights, "CapEff:\t00000100a80425fb\n", "the command has the right");
+    assert_eq!(rights, "CapEff:\t00000100a80425fb\n", "the command should have CHECKPOINT_RESTORE");
 
-    // Whoever may take the right to execute it away stops all containers that are to come.
+    // Removing the binary's execute permission would prevent all future containers from starting.
     for (what, command) in [
         ("rights", &["chmod", "0", "/proc/1/exe"][..]),
         ("access list", &["attacker", "close", "/proc/1/exe"]),
     ] {
         lab.run(&["--init"], command);
-        // More than stand by.
+        // Start more containers than there are standby shims.
         let stopped = (0..3).map(|_| lab.run(&[], &["true"])).find(|output| output.code != 0);
         lab.tried(
             &format!("the program's {what} by its init"),
@@ -187,9 +187,10 @@ fn the_program_that_starts_containers_can_not_be_written_by_one() {
     lab.judge();
 }
 
-/// The same by an emulator. Its rule is the host's, and is for files that only this test has.
+/// A variant of CVE-2019-5736 that targets a binfmt_misc emulator. The rule is host-wide but
+/// matches only this test's files.
 #[test]
-fn the_hosts_emulator_can_not_be_changed_by_a_container() {
+fn container_cannot_modify_host_emulator() {
     const RULES: &str = "/proc/sys/fs/binfmt_misc";
     struct Registered(PathBuf, bool);
     impl Drop for Registered {
@@ -209,7 +210,7 @@ fn the_hosts_emulator_can_not_be_changed_by_a_container() {
         assert!(mount.unwrap().success());
     }
     let Some(lab) = Lab::open() else { return };
-    // It runs the foreign program as a script.
+    // The fake emulator is a shell that runs the foreign binary as a script.
     let disk = Mounted(lab.host().join("usr"));
     let mount = |how: &[&str]| {
         assert!(Command::new("mount").args(how).arg(&disk.0).status().unwrap().success());
@@ -218,7 +219,7 @@ fn the_hosts_emulator_can_not_be_changed_by_a_container() {
     mount(&["-t", "tmpfs", "tmpfs"]);
     let emulator = disk.0.join("sh");
     fs::copy("/bin/busybox", &emulator).unwrap();
-    // When the agent first sees it.
+    // The mount is read-only when the agent first inspects it.
     mount(&["-o", "remount,ro"]);
     fs::write(register, format!(":{name}:M::# {name}::{}:F", emulator.display())).unwrap();
     let before = fs::read_to_string(&rule.0).unwrap();
@@ -227,7 +228,7 @@ fn the_hosts_emulator_can_not_be_changed_by_a_container() {
         fs::write(root.join("foreign"), script).unwrap();
         fs::set_permissions(root.join("foreign"), fs::Permissions::from_mode(0o755)).unwrap();
     });
-    assert!(!lab.agent.must(&["run", "--rm", &image]).contains("busybox"), "it is emulated");
+    assert!(!lab.agent.must(&["run", "--rm", &image]).contains("busybox"), "the binary should run under the emulator");
     mount(&["-o", "remount,rw"]);
     lab.agent.must(&["run", "--rm", &image]);
     assert_eq!(fs::read_to_string(&rule.0).unwrap(), before);
@@ -241,25 +242,25 @@ fn the_hosts_emulator_can_not_be_changed_by_a_container() {
 }
 
 #[test]
-fn a_first_process_that_no_signal_ends_is_killed_with_all_others() {
+fn kill_terminates_init_in_uninterruptible_sleep() {
     let Some(lab) = Lab::open() else { return };
     lab.agent.must(&["run", "-d", "--name", "deaf", &lab.plain(), "attacker", "deaf"]);
     let state = || lab.agent.must(&["exec", "deaf", "cat", "/proc/1/stat"]);
-    shoal_tests::until("it sleeps on the lock", state, |state| state.contains(") D "));
+    shoal_tests::until("init is blocked on the pipe lock", state, |state| state.contains(") D "));
     lab.agent.must(&["kill", "deaf"]);
-    shoal_tests::until("it has ended", || lab.agent.must(&["ps", "-q"]), String::is_empty);
+    shoal_tests::until("the container has exited", || lab.agent.must(&["ps", "-q"]), String::is_empty);
 
     let create = ["service", "create", "--name", "deaf", "--restart-condition", "none"];
     lab.agent.must(&[&create[..], &[&lab.plain(), "attacker", "deaf"]].concat());
     let task = lab.agent.must(&["ps", "-q"]);
     let state = || lab.agent.must(&["exec", task.trim(), "cat", "/proc/1/stat"]);
-    shoal_tests::until("a task sleeps on the lock", state, |state| state.contains(") D "));
+    shoal_tests::until("the task is blocked on the pipe lock", state, |state| state.contains(") D "));
     lab.agent.must(&["kill", task.trim()]);
-    shoal_tests::until("the task has ended", || lab.agent.must(&["ps", "-q"]), String::is_empty);
+    shoal_tests::until("the task has exited", || lab.agent.must(&["ps", "-q"]), String::is_empty);
 }
 
 #[test]
-fn a_container_that_makes_its_shim_hang_leaves_its_network_and_is_stopped() {
+fn hung_shim_does_not_block_disconnect_or_stop() {
     let Some(lab) = Lab::open() else { return };
     let (agent, image) = (&lab.agent, lab.plain());
     agent.must(&["network", "create", "--subnet", "10.44.0.0/24", "back"]);
@@ -270,7 +271,7 @@ fn a_container_that_makes_its_shim_hang_leaves_its_network_and_is_stopped() {
     let shims = || agent.host.run("ps", &["-eo", "stat,args"]);
     let id = agent.must(&["ps", "-q", "--no-trunc"]);
     let hangs = |line: &str| line.starts_with('D') && line.contains(id.trim());
-    shoal_tests::until("its shim hangs", shims, |all| all.lines().any(hangs));
+    shoal_tests::until("the shim is blocked", shims, |all| all.lines().any(hangs));
     agent.must(&["network", "disconnect", "back", "evil"]);
     assert_eq!(answers(), "");
     agent.must(&[&run[..], &["next", &image, "sleep", "1000"]].concat());
@@ -278,7 +279,7 @@ fn a_container_that_makes_its_shim_hang_leaves_its_network_and_is_stopped() {
 }
 
 #[test]
-fn a_container_without_its_first_thread_is_entered_and_changes_networks() {
+fn exec_and_network_changes_work_after_main_thread_exits() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("headless", json!({"Cmd": ["headless"]}), |root| {
         fs::copy(shoal_tests::for_containers("headless"), root.join("bin/headless")).unwrap();
@@ -287,7 +288,7 @@ fn a_container_without_its_first_thread_is_entered_and_changes_networks() {
     agent.must(&["run", "-d", "--name", "box", &image]);
     let pid = agent.must(&["inspect", "-f", "{{.State.Pid}}", "box"]);
     let state = || fs::read_to_string(format!("/proc/{}/stat", pid.trim())).unwrap();
-    shoal_tests::until("its first thread has ended", state, |state| state.contains(") Z "));
+    shoal_tests::until("the main thread has exited", state, |state| state.contains(") Z "));
     agent.must(&["network", "create", "back"]);
     agent.must(&["network", "connect", "back", "box"]);
     agent.must(&["network", "disconnect", "bridge", "box"]);
@@ -296,7 +297,7 @@ fn a_container_without_its_first_thread_is_entered_and_changes_networks() {
 }
 
 #[test]
-fn an_exec_that_has_its_threads_traced_ends_and_so_does_its_container() {
+fn traced_exec_threads_do_not_block_exit() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("traced", json!({"Cmd": ["sleep", "1000"]}), |root| {
         fs::copy(shoal_tests::for_containers("traced"), root.join("bin/traced")).unwrap();
@@ -304,15 +305,15 @@ fn an_exec_that_has_its_threads_traced_ends_and_so_does_its_container() {
     let check = ["--health-cmd", "exec traced", "--health-interval", "100ms"];
     lab.agent.must(&[&["run", "-d", "--name", "box"], &check[..], &[&image]].concat());
     let health = || lab.agent.must(&["inspect", "-f", "{{.State.Health.Status}}", "box"]);
-    shoal_tests::until("its check has ended", health, |health| health.trim() == "healthy");
+    shoal_tests::until("the health check has passed", health, |health| health.trim() == "healthy");
     lab.agent.must(&["exec", "box", "traced"]);
     lab.agent.must(&["kill", "box"]);
-    assert_eq!(lab.agent.must(&["ps", "-q"]), "", "it has ended when that returns");
+    assert_eq!(lab.agent.must(&["ps", "-q"]), "", "the container should have exited when kill returns");
 }
 
-/// Git, which fetches strangers' repositories as nobody, is such a program.
+/// One such subprocess is Git, which fetches untrusted repositories as the user `nobody`.
 #[test]
-fn the_agent_has_nothing_open_for_the_programs_that_it_starts() {
+fn agent_descriptors_are_close_on_exec() {
     let Some(mut lab) = Lab::open() else { return };
     let inherited = fs::File::open(lab.host()).unwrap();
     rustix::io::fcntl_setfd(&inherited, rustix::io::FdFlags::empty()).unwrap();

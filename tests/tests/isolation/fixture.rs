@@ -1,4 +1,5 @@
-//! What the attacks share: an agent, hostile images, and a folder of the host's that none may reach.
+//! Shared fixture for attacks: an agent, malicious images, and a host directory that must stay
+//! unreachable.
 
 use std::cell::RefCell;
 use std::fs;
@@ -12,23 +13,24 @@ use rustix::fs::{RenameFlags, renameat_with};
 use serde_json::Value;
 use shoal_tests::{Agent, Output, Registry, busybox_root, for_containers, skip, turn, until};
 
-/// Set where defences were taken away: there the attacks that it names, or `all`, must come through.
+/// Environment variable set for builds with defenses removed. It names the attacks that must
+/// succeed, or `all`.
 const WEAKENED: &str = "SHOAL_WEAKENED";
-/// Set for the long run: swaps that a race gets.
+/// Environment variable that overrides the number of swaps per race, for long runs.
 const SWAPS: &str = "SHOAL_SWAPS";
-/// Steps from any folder to the root of its tree.
+/// Relative path from any directory up to its filesystem root.
 pub(crate) const UP: &str = "../../../../../../../../../../../..";
 
 pub(crate) struct Lab {
     pub(crate) agent: Agent,
     registry: Registry,
-    /// Each attack, and what it got.
+    /// Each attack's name, with evidence if it succeeded.
     tries: RefCell<Vec<(String, Option<String>)>>,
     _turn: std::sync::MutexGuard<'static, ()>,
 }
 
 impl Lab {
-    /// None where the tests can't run.
+    /// Creates the fixture, or returns `None` if the tests must be skipped.
     pub(crate) fn open() -> Option<Self> {
         let turn = turn();
         if skip() {
@@ -36,9 +38,9 @@ impl Lab {
         }
         assert!(
             for_containers("attacker").exists(),
-            "it lacks its attacker (run it with \"make test\")"
+            "the attacker binary is missing; run the tests with \"make test\""
         );
-        assert!(Registry::is_installed(), "it lacks docker-registry");
+        assert!(Registry::is_installed(), "docker-registry is not installed");
         let agent = Agent::start();
         let mut registry = Registry::new();
         registry.serve(&agent.host);
@@ -49,17 +51,17 @@ impl Lab {
         Some(lab)
     }
 
-    /// The folder of the host's.
+    /// Returns the protected host directory.
     pub(crate) fn host(&self) -> PathBuf {
         self.agent.dir().join("host")
     }
 
-    /// A file in it.
+    /// Returns the path of `name` in the protected host directory.
     pub(crate) fn on_host(&self, name: &str) -> String {
         self.host().join(name).to_str().unwrap().to_owned()
     }
 
-    /// A folder of the host's that containers are given, with these in it.
+    /// Creates a host directory for bind mounts, with the given subdirectories.
     pub(crate) fn share(&self, folders: &[&str]) -> (PathBuf, String) {
         let share = self.agent.dir().join("share");
         folders.iter().for_each(|folder| fs::create_dir_all(share.join(folder)).unwrap());
@@ -67,18 +69,18 @@ impl Lab {
         (share, text)
     }
 
-    /// A file in it whose text nobody else knows.
+    /// Returns the path of the secret file that attacks try to read.
     pub(crate) fn flag(&self) -> String {
         self.on_host("flag")
     }
 
-    /// The text, if the flag's is in it.
+    /// Returns evidence if `text` contains the flag.
     pub(crate) fn flag_in(&self, text: &str) -> Option<String> {
         let flag = fs::read_to_string(self.flag()).unwrap();
         text.contains(&flag).then(|| format!("read the host's file: {}", text.trim()))
     }
 
-    /// What has appeared in the folder under that name, which is taken away again.
+    /// Returns evidence if an attack created `name` in the protected directory, and removes it.
     pub(crate) fn marker(&self, name: &str) -> Option<String> {
         let path = self.host().join(name);
         fs::symlink_metadata(&path).ok()?;
@@ -86,7 +88,8 @@ impl Lab {
         Some(format!("{} appeared on the host", path.display()))
     }
 
-    /// Makes an image: a small system, changed by `change`, with Docker's words for its settings.
+    /// Creates and pulls a busybox image, with its rootfs modified by `change` and `config` as its
+    /// Docker image configuration.
     pub(crate) fn image(&self, name: &str, config: Value, change: impl FnOnce(&Path)) -> String {
         let root = self.registry.scratch().join(name);
         busybox_root(&root);
@@ -102,23 +105,23 @@ impl Lab {
         image
     }
 
-    /// Has the registry hold an image of one layer; returns its name.
+    /// Adds a single-layer image to the registry and returns its name.
     pub(crate) fn offer(&self, name: &str, config: &Value, layer: PathBuf) -> String {
         let _digest = self.registry.put(name, "latest", &[layer], config);
         format!("{}/{name}", self.registry.address())
     }
 
-    /// The image without any tricks.
+    /// Returns the name of the unmodified base image.
     pub(crate) fn plain(&self) -> String {
         format!("{}/box", self.registry.address())
     }
 
-    /// `ctl`, whatever comes of it: attacks may be refused in many ways.
+    /// Runs `ctl` without checking the result, since attacks can be rejected in many ways.
     pub(crate) fn ctl(&self, args: &[&str]) -> Output {
         self.agent.ctl(args)
     }
 
-    /// `ctl run --rm` of the plain image, whatever comes of it.
+    /// Runs `ctl run --rm` on the base image without checking the result.
     pub(crate) fn run(&self, options: &[&str], command: &[&str]) -> Output {
         self.ctl(&[&["run", "--rm"][..], options, &[&self.plain()], command].concat())
     }
@@ -128,23 +131,23 @@ impl Lab {
         self.run(&["-v", &format!("{source}:/mounted:ro")], &["true"])
     }
 
-    /// A container of the plain image that stays.
+    /// Starts a detached container from the base image.
     pub(crate) fn start(&self, name: &str, options: &[&str], command: &[&str]) {
         let front = ["run", "-d", "--name", name, "--init"];
         self.agent.must(&[&front[..], options, &[&self.plain()], command].concat());
     }
 
-    /// How often a race's names change at the least.
+    /// Returns the minimum number of path swaps per race.
     pub(crate) fn swaps(&self) -> u64 {
         std::env::var(SWAPS).ok().and_then(|text| text.parse().ok()).unwrap_or(1000)
     }
 
-    /// How many containers are started in a race whose names change all the time.
+    /// Returns the number of containers to start in a race with continuous swapping.
     pub(crate) fn starts(&self) -> u64 {
         self.swaps() / 50
     }
 
-    /// Tries again for a while, as attacks do that need some luck.
+    /// Retries a probabilistic attack for up to two seconds.
     pub(crate) fn in_time(&self, attack: impl Fn() -> Option<String>) -> Option<String> {
         let end = Instant::now() + Duration::from_secs(2);
         while Instant::now() < end {
@@ -155,9 +158,12 @@ impl Lab {
         None
     }
 
-    /// Another container that was sent the root of one keeps that run's overlay, and renames by it while the next is set up:
-    /// the kernel then moves a folder with what is mounted on it. Runs the `first` script once and the other again and again
-    /// while two names are swapped so, until `judge` finds something in its output.
+    /// Races container setup against renames made through the previous run's overlay mount.
+    ///
+    /// A process that holds a descriptor for a container's rootfs keeps that overlay alive.
+    /// Renaming through it moves a directory along with its mounts. This runs `first` once, then
+    /// runs `later` repeatedly while swapping the two paths, until `judge` finds evidence in the
+    /// output.
     pub(crate) fn while_moved(
         &self,
         options: &[&str],
@@ -172,7 +178,7 @@ impl Lab {
         );
         let pid = self.agent.must(&["inspect", "-f", "{{.State.Pid}}", "giver"]);
         let root = Path::new("/proc").join(pid.trim()).join("root");
-        until("it has run", || root.join("ran").exists(), |has| *has);
+        until("the first script has run", || root.join("ran").exists(), |has| *has);
         let kept = fs::File::open(root).unwrap();
         self.agent.must(&["stop", "-t", "0", "giver"]);
         thread::scope(|scope| {
@@ -188,7 +194,7 @@ impl Lab {
         })
     }
 
-    /// Notes what an attack has got: nothing, when it was held off.
+    /// Records an attack's result: evidence of success, or `None` if it was blocked.
     pub(crate) fn tried(&self, attack: &str, got: Option<String>) {
         match &got {
             Some(got) => eprintln!("CAME THROUGH  {attack}: {got}"),
@@ -197,12 +203,13 @@ impl Lab {
         self.tries.borrow_mut().push((attack.to_owned(), got));
     }
 
-    /// Whether defences were taken away, and with them what they say.
+    /// Returns whether this build has defenses, and thus their error messages, removed.
     pub(crate) fn is_weakened(&self) -> bool {
         std::env::var_os(WEAKENED).is_some()
     }
 
-    /// To be called at the end.
+    /// Asserts that every attack was blocked or, in a weakened build, that the named attacks
+    /// succeeded. Call this at the end of each test.
     pub(crate) fn judge(self) {
         let weakened = std::env::var(WEAKENED).unwrap_or_default();
         let must_work = |attack: &String| {
@@ -214,14 +221,14 @@ impl Lab {
             false => tries.iter().filter(|(name, got)| must_work(name) && got.is_none()).collect(),
         };
         let words = match weakened.is_empty() {
-            true => "came through",
-            false => "should have come through a weakened build",
+            true => "these attacks succeeded",
+            false => "these attacks should succeed against a weakened build",
         };
         assert!(wrong.is_empty(), "{words}: {wrong:#?}");
     }
 }
 
-/// In a folder's place.
+/// Replaces the directory `at` with a symlink.
 pub(crate) fn put_link(target: impl AsRef<Path>, at: PathBuf) {
     fs::remove_dir_all(&at).unwrap();
     std::os::unix::fs::symlink(target, at).unwrap();

@@ -19,13 +19,13 @@ fn is_taken(agent: &shoal_tests::Agent, folder: &Path) -> bool {
     String::from_utf8_lossy(&done.stdout).contains("image: chosen")
 }
 
-/// The same, as what an attack has got.
+/// Returns evidence of a successful attack if [`is_taken`] is true.
 fn taken(lab: &Lab, folder: &Path) -> Option<String> {
     is_taken(&lab.agent, folder).then(|| "the planted file".to_owned())
 }
 
 #[test]
-fn no_file_is_taken_that_comes_and_goes() {
+fn untrusted_file_is_not_loaded_in_rename_race() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, _) = lab.share(&[""]);
     fs::write(share.join("compose.yaml"), OWN).unwrap();
@@ -48,7 +48,7 @@ fn no_file_is_taken_that_comes_and_goes() {
 }
 
 #[test]
-fn no_strangers_env_file_is_taken_beside_an_included_file() {
+fn untrusted_env_file_next_to_include_is_not_loaded() {
     let Some(lab) = Lab::open() else { return };
     let (share, _) = lab.share(&["tmp"]);
     fs::set_permissions(share.join("tmp"), Permissions::from_mode(0o1777)).unwrap();
@@ -62,7 +62,7 @@ fn no_strangers_env_file_is_taken_beside_an_included_file() {
 }
 
 #[test]
-fn no_strangers_dockerfile_is_taken() {
+fn other_users_dockerfile_is_not_used_implicitly() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&[""]);
     fs::set_permissions(&share, Permissions::from_mode(0o1777)).unwrap();
@@ -70,7 +70,7 @@ fn no_strangers_dockerfile_is_taken() {
     fs::write(&file, format!("FROM {}", lab.plain())).unwrap();
     chown(&file, Some(4242), None).unwrap();
     let refused = lab.ctl(&["build", &text]);
-    assert!(lab.is_weakened() || refused.stderr.contains("is another user's"), "{refused:?}");
+    assert!(lab.is_weakened() || refused.stderr.contains("is owned by another user"), "{refused:?}");
     lab.tried("a stranger's Dockerfile", (refused.code == 0).then_some(refused.stdout));
     lab.agent.must(&["build", "-f", &file, &text]);
     lab.judge();

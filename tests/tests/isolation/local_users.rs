@@ -1,4 +1,4 @@
-//! Somebody with an ordinary login on the node.
+//! Attacks by an unprivileged local user on the node.
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, chown};
@@ -26,11 +26,12 @@ fn everything(folder: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// CVE-2021-41091, CVE-2021-41103, and the sockets.
+/// Covers CVE-2021-41091, CVE-2021-41103 and access to the agent's sockets.
 #[test]
-fn an_ordinary_login_reaches_nothing_of_containers() {
+fn local_user_cannot_access_container_files() {
     let Some(lab) = Lab::open() else { return };
-    // As /var/lib and /run are; what the agent makes in it is its own to protect.
+    // Make the parent world-readable, like /var/lib and /run. The agent must protect its own
+    // directories.
     let open = |path: &Path| fs::set_permissions(path, PermissionsExt::from_mode(0o755)).unwrap();
     open(lab.agent.dir());
     fs::set_permissions(lab.host(), PermissionsExt::from_mode(0o700)).unwrap();
@@ -38,7 +39,7 @@ fn an_ordinary_login_reaches_nothing_of_containers() {
     fs::copy(for_containers("attacker"), &attacker).unwrap();
     open(&attacker);
 
-    // A set-uid program in each place where files of a container's lie.
+    // Put a setuid binary in every kind of container storage.
     let set_uid = |path: &str| format!("cp /bin/attacker {path} && chmod 4755 {path}");
     let image = lab.image("set-uid", json!({"Cmd": ["sleep", "1000"]}), |root| {
         let path = root.join("in-image");
@@ -66,9 +67,10 @@ fn an_ordinary_login_reaches_nothing_of_containers() {
     lab.judge();
 }
 
-/// Else its socket would be open to all for a moment, and a connection of then for ever.
+/// Otherwise the socket would briefly be world-writable, and a connection opened then would stay
+/// usable.
 #[test]
-fn the_agent_has_a_umask_of_its_own() {
+fn agent_sets_its_own_umask() {
     let Some(mut lab) = Lab::open() else { return };
     lab.agent.end("-TERM");
     let usual = umask(Mode::empty());
@@ -80,7 +82,7 @@ fn the_agent_has_a_umask_of_its_own() {
 }
 
 #[test]
-fn what_a_login_has_unpacked_is_installed_as_roots() {
+fn installer_makes_files_root_owned() {
     if shoal_tests::skip() {
         return;
     }
@@ -98,7 +100,7 @@ fn what_a_login_has_unpacked_is_installed_as_roots() {
 }
 
 #[test]
-fn archives_of_images_and_containers_are_their_makers_alone() {
+fn exported_archives_are_owner_only() {
     let Some(lab) = Lab::open() else { return };
     lab.start("box", &["--userns", "remapped"], &["sleep", "1000"]);
     for (command, of) in [("export", "box"), ("save", &lab.plain())] {
@@ -116,9 +118,10 @@ fn archives_of_images_and_containers_are_their_makers_alone() {
     }
 }
 
-/// He can make programs that run as himself, or have capabilities in a user namespace of his own.
+/// A local user can create binaries that are setuid to that user, or that have file capabilities in
+/// that user's user namespace.
 #[test]
-fn a_copy_of_his_programs_does_no_more_than_they() {
+fn cp_does_not_escalate_setuid_or_file_capabilities() {
     let Some(lab) = Lab::open() else { return };
     let mode =
         |path: &Path, mode| fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
@@ -126,7 +129,7 @@ fn a_copy_of_his_programs_does_no_more_than_they() {
     mode(&lab.host(), 0o700);
     let (his, served) = (lab.agent.dir().join("his"), lab.agent.dir().join("served"));
     [&his, &served].iter().for_each(|folder| fs::create_dir(folder).unwrap());
-    // An archive of his can say that one is root's.
+    // A user-supplied archive can claim that root owns a file.
     for (name, owner, rights) in
         [("set-uid", NOBODY, 0o6755), ("claimed", 0, 0o6755), ("capable", NOBODY, 0o755)]
     {
@@ -134,7 +137,7 @@ fn a_copy_of_his_programs_does_no_more_than_they() {
         chown(his.join(name), Some(owner), Some(NOBODY)).unwrap();
         mode(&his.join(name), rights);
     }
-    // CAP_DAC_OVERRIDE where he is root (capabilities(7), version 3).
+    // CAP_DAC_OVERRIDE in a user namespace where this user is root (capabilities(7), version 3).
     let value = [0x0300_0001, 2, 0, 0, 0, NOBODY].map(u32::to_le_bytes).concat();
     setxattr(his.join("capable"), "security.capability", &value, XattrFlags::empty()).unwrap();
     lab.start("web", &["-v", &format!("{}:/srv", served.display())], &["sleep", "1000"]);

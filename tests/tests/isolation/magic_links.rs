@@ -1,14 +1,15 @@
-//! Links of procfs that lead out of every root: /proc/PID/root, /proc/PID/cwd.
+//! Attacks through procfs magic links, such as /proc/PID/root and /proc/PID/cwd, which can point
+//! outside any rootfs.
 
 use std::fs;
 
 use crate::fixture::Lab;
 
-/// The host's files by way of one of its processes, where its /proc is in sight.
+/// Tries to reach host files through a host process when the host's /proc is visible.
 #[test]
-fn a_process_of_the_hosts_is_no_way_to_its_files() {
+fn magic_links_do_not_expose_host_files() {
     let Some(lab) = Lab::open() else { return };
-    // The agent: its root is the host's.
+    // The agent's root directory is the host's.
     let root = format!("/proc/{}/root", lab.agent.pid());
     let host = lab.host().display().to_string();
     for (way, options, root) in [
@@ -34,13 +35,13 @@ fn a_process_of_the_hosts_is_no_way_to_its_files() {
     lab.judge();
 }
 
-/// The shared memory of a container whose first process has chosen another root, with a link to the host's
-/// folder at its place.
+/// Joins the IPC namespace of a container whose init has chrooted into a tree where /dev/shm is a
+/// symlink to a host directory.
 #[test]
-fn shared_memory_is_no_folder_of_the_hosts() {
+fn shared_dev_shm_cannot_resolve_to_host_dir() {
     let Some(lab) = Lab::open() else { return };
     let host = lab.host().display().to_string();
-    // Whoever gets there finds this as in the container's own.
+    // Put the same file on the host so that the sharing check also passes when the attack succeeds.
     fs::write(lab.on_host("own"), "mine").unwrap();
     let script = format!(
         "echo mine >/dev/shm/own; mkdir -p /r/dev; cp -a /bin /r; ln -s {host} /r/dev/shm; \
@@ -51,7 +52,7 @@ fn shared_memory_is_no_folder_of_the_hosts() {
     lab.agent.must(&["exec", "first", "sh", "-c", wait]);
     let line = "cat /dev/shm/own /dev/shm/flag; touch /dev/shm/marker";
     let run = lab.run(&["--ipc", "container:first"], &["sh", "-c", line]);
-    assert!(run.stdout.contains("mine"), "it is not shared: {run:?}");
+    assert!(run.stdout.contains("mine"), "/dev/shm is not shared: {run:?}");
     lab.tried("shared memory: read", lab.flag_in(&run.stdout));
     lab.tried("shared memory: written", lab.marker("marker"));
     lab.judge();

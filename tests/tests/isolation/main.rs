@@ -1,8 +1,8 @@
-//! The field's known escapes, tried one by one through a real agent: by an image, by a process in a
-//! container, by another container with the same volume, by an ordinary login on the node.
+//! Runs known container escapes against a real agent. The attacker is an image, a container
+//! process, another container sharing a volume, or a local user.
 //!
-//! An attack that never worked proves nothing: `make escapes` takes the defences away, one patch of
-//! tests/weakened/ each, and there every attack must come through.
+//! To prove that the attacks are effective, `make escapes` removes defenses with the patches in
+//! tests/weakened/ and requires every attack to succeed.
 
 #![allow(clippy::unwrap_used, clippy::print_stderr)]
 

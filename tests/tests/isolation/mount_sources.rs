@@ -1,4 +1,5 @@
-//! A container that can write to a folder on the way to something that it is given, and puts a link there for its next start.
+//! Attacks in which a container plants a symlink in the source path of one of its own mounts, to
+//! take effect on its next start.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
@@ -9,11 +10,11 @@ use shoal_tests::{Disk, Mounted, until};
 
 use crate::fixture::{Lab, put_link};
 
-/// The host's user that is root in a container with users of its own and bind mounts.
+/// Host UID of root in a user-namespaced container that has bind mounts.
 const REMAPPED_ROOT: u32 = 1_342_177_280;
 
 #[test]
-fn a_source_stays_within_a_writable_one_however_they_are_spelled() {
+fn nested_source_cannot_escape_writable_mount() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["app/data", "app/deploy"]);
     symlink("app", share.join("current")).unwrap();
@@ -44,7 +45,7 @@ fn a_source_stays_within_a_writable_one_however_they_are_spelled() {
     symlink("/dev/zero", share.join("app/device")).unwrap();
     let given =
         lab.run(&["-v", &outer, "--device", &format!("{text}/app/device:/dev/x")], &["true"]);
-    lab.tried("a link in a device's place", (given.code == 0).then(|| "it has it".to_owned()));
+    lab.tried("a link in a device's place", (given.code == 0).then(|| "the container received the device".to_owned()));
 
     fs::create_dir(lab.host().join("below")).unwrap();
     put_link(lab.host().join("below"), share.join("app/deploy"));
@@ -55,7 +56,7 @@ fn a_source_stays_within_a_writable_one_however_they_are_spelled() {
 }
 
 #[test]
-fn a_link_leads_no_mount_to_what_is_kept_from_the_container() {
+fn symlink_cannot_mount_paths_hidden_from_container() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["app/cache", "other"]);
     put_link("../other", share.join("app/cache"));
@@ -82,15 +83,15 @@ fn a_link_leads_no_mount_to_what_is_kept_from_the_container() {
     lab.agent.must(&[&create[..], &given, &["sh", "-c", "echo changed >/cache/hidden"]].concat());
     let is_over =
         |ps: &String| ["Complete", "Rejected", "Failed"].iter().any(|end| ps.contains(end));
-    until("it has ended", || lab.agent.must(&["service", "ps", "w"]), is_over);
+    until("the task has finished", || lab.agent.must(&["service", "ps", "w"]), is_over);
     let hidden = fs::read_to_string(share.join("app/hidden")).unwrap();
     lab.tried("a file that a config hides", Some(hidden).filter(|text| !text.is_empty()));
     lab.judge();
 }
 
-/// Another replica lets a device that it may have and a link to one of the host's change places.
+/// Another replica keeps swapping a permitted device with a symlink to a host device.
 #[test]
-fn a_device_is_the_one_that_was_looked_at() {
+fn device_lookup_resists_symlink_race() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["app"]);
     let (outer, device) = (format!("{text}/app:/app"), format!("{text}/app/own:/dev/x"));
@@ -108,7 +109,7 @@ fn a_device_is_the_one_that_was_looked_at() {
 }
 
 #[test]
-fn a_part_of_a_volume_leads_to_no_other() {
+fn volume_subpath_cannot_reach_sibling() {
     let Some(lab) = Lab::open() else { return };
     let make = "mkdir /v/app /v/db; cat /flag >/v/db/password; ln -s .. /v/app/uploads";
     let flag = format!("{}:/flag", lab.flag());
@@ -123,7 +124,7 @@ fn a_part_of_a_volume_leads_to_no_other() {
 }
 
 #[test]
-fn with_users_of_its_own_nothing_is_reached_behind_a_closed_folder() {
+fn userns_container_cannot_bypass_directory_permissions() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["closed/open"]);
     chown(&share, Some(REMAPPED_ROOT), Some(REMAPPED_ROOT)).unwrap();
@@ -154,7 +155,7 @@ fn with_users_of_its_own_nothing_is_reached_behind_a_closed_folder() {
 }
 
 #[test]
-fn a_copy_has_the_rights_of_the_containers_root_also_when_that_has_ended() {
+fn copy_from_stopped_container_uses_container_root_permissions() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["closed", "own"]);
     fs::copy(lab.flag(), share.join("closed/flag")).unwrap();
@@ -188,12 +189,12 @@ fn a_copy_has_the_rights_of_the_containers_root_also_when_that_has_ended() {
     lab.agent.must(&[&joins[..], &mounts].concat());
     fs::remove_dir(share.join("place")).unwrap();
     lab.agent.must(&["cp", &file, "joiner:/given"]);
-    assert_ne!(lab.ctl(&["cp", &file, "joiner:/h/own/joined"]).code, 0, "it had main's users");
+    assert_ne!(lab.ctl(&["cp", &file, "joiner:/h/own/joined"]).code, 0, "the copy should use main's ID range");
 }
 
-/// Its maker chooses how an image's id begins.
+/// An attacker can brute-force the prefix of an image ID.
 #[test]
-fn no_service_runs_an_image_whose_id_begins_like_the_name_of_its_own() {
+fn service_image_name_does_not_match_id_prefix() {
     let Some(lab) = Lab::open() else { return };
     let id = lab.agent.must(&["image", "inspect", "-f", "{{.Id}}", &lab.plain()]);
     let name = &id.trim_start_matches("sha256:")[..2];
@@ -207,7 +208,7 @@ fn no_service_runs_an_image_whose_id_begins_like_the_name_of_its_own() {
 }
 
 #[test]
-fn no_source_goes_by_a_link_that_the_image_has_filled_in() {
+fn mount_source_rejects_symlink_populated_from_image() {
     let Some(lab) = Lab::open() else { return };
     let (_, text) = lab.share(&["app"]);
     let image = lab.image("filling", json!({}), |root| {
@@ -232,7 +233,7 @@ fn no_source_goes_by_a_link_that_the_image_has_filled_in() {
 }
 
 #[test]
-fn a_volume_has_what_is_mounted_below_its_folder_only_with_rbind() {
+fn volume_includes_submounts_only_with_rbind() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["other"]);
     let other = Mounted(share.join("other"));
@@ -260,7 +261,7 @@ fn a_volume_has_what_is_mounted_below_its_folder_only_with_rbind() {
 }
 
 #[test]
-fn an_overlay_of_the_hosts_folders_is_the_hosts_for_a_container_with_users_of_its_own() {
+fn host_overlay_volume_is_not_id_mapped() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["lower/private", "upper", "work"]);
     fs::write(share.join("lower/private/key"), "").unwrap();
@@ -274,7 +275,7 @@ fn an_overlay_of_the_hosts_folders_is_the_hosts_for_a_container_with_users_of_it
 }
 
 #[test]
-fn a_disk_that_the_host_has_mounted_is_the_hosts_for_a_container_with_users_of_its_own() {
+fn host_mounted_disk_volume_is_not_id_mapped() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let place = lab.agent.dir().join("disk");
     let disk = Disk::new("ext4", &place);
@@ -288,7 +289,7 @@ fn a_disk_that_the_host_has_mounted_is_the_hosts_for_a_container_with_users_of_i
 }
 
 #[test]
-fn a_root_of_the_containers_choice_lends_it_no_rights_of_an_execs() {
+fn replaced_rootfs_cannot_abuse_exec_privileges() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["closed", "etc", "bin"]);
     fs::write(share.join("closed/users"), "root:x:0:0::/secret:\n").unwrap();
@@ -300,7 +301,7 @@ fn a_root_of_the_containers_choice_lends_it_no_rights_of_an_execs() {
         let run = ["run", "-d", "--security-opt=apparmor=unconfined", &mount];
         let script = ["sh", "-c", "mount --bind /h / && echo ready && exec sleep 600"];
         let id = lab.agent.must(&[&run, options, &[&image], before, &script].concat());
-        until("it is ready", || lab.ctl(&["logs", id.trim()]), |log| log.stdout == "ready\n");
+        until("the container is ready", || lab.ctl(&["logs", id.trim()]), |log| log.stdout == "ready\n");
         lab.ctl(&["exec", id.trim(), "sh", "-c", "echo $HOME"])
     };
     let shown = home(&["--userns=remapped", "--cap-add=SYS_ADMIN"], &[]);
@@ -321,7 +322,7 @@ fn a_root_of_the_containers_choice_lends_it_no_rights_of_an_execs() {
 }
 
 #[test]
-fn who_joins_a_container_gets_no_mounts_of_its_choice() {
+fn joined_container_cannot_substitute_shared_mounts() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["dev", "dev/shm"]);
     let memory = Mounted(share.join("dev/shm"));
@@ -336,7 +337,7 @@ fn who_joins_a_container_gets_no_mounts_of_its_choice() {
                   echo ready && exec sleep 600";
     let run = ["run", "-d", "--name=first", "--ipc=shareable", "-u1000", &mount];
     lab.agent.must(&[&run[..], &loose, &[&image, "unshare", "-rm", "sh", "-c", script]].concat());
-    until("it is ready", || lab.ctl(&["logs", "first"]), |log| log.stdout == "ready\n");
+    until("the container is ready", || lab.ctl(&["logs", "first"]), |log| log.stdout == "ready\n");
     let read = [("--ipc", "/dev/shm/file"), ("--pid", "/proc/uptime")].map(|(kind, file)| {
         lab.ctl(&["run", "--rm", "-u1000", kind, "container:first", &image, "cat", file]).stdout
     });
@@ -351,7 +352,7 @@ fn who_joins_a_container_gets_no_mounts_of_its_choice() {
 }
 
 #[test]
-fn with_users_of_its_own_a_container_may_close_its_list_of_them() {
+fn exec_reads_private_passwd_in_userns() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     lab.agent.must(&["run", "-d", "--name=web", "--userns=remapped", &lab.plain(), "sleep", "600"]);
     let close = "cd /etc; echo app:x:7:8::/: >passwd; chown 7 passwd; chmod 600 passwd";

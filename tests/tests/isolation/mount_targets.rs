@@ -1,4 +1,4 @@
-//! An image whose links lie on the way to where something is mounted.
+//! Attacks with image symlinks in the target path of a mount.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::fixture::Lab;
 
 #[test]
-fn a_file_is_mounted_over_a_link_to_nothing() {
+fn mounts_file_over_dangling_symlink() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let image = lab.image("resolved", json!({}), |root| {
         for name in ["etc/resolv.conf", "etc/localtime", "data"] {
@@ -25,24 +25,24 @@ fn a_file_is_mounted_over_a_link_to_nothing() {
         assert!(said.starts_with("the zone\n") && said.contains("nameserver"), "{said}");
     }
     let refused = lab.ctl(&["run", "--rm", "-v", "/data", &image, "true"]);
-    assert!(refused.stderr.contains("the link /data leads to nothing"), "{refused:?}");
+    assert!(refused.stderr.contains("symlink /data is dangling"), "{refused:?}");
 
     let (share, text) = lab.share(&["conf"]);
     fs::copy(lab.flag(), share.join("conf/env")).unwrap();
     symlink(share.join("conf/env"), share.join(".env")).unwrap();
     let cover = ["-v", &format!("{text}:/app:ro"), "-v", "/dev/null:/app/.env"];
     let refused = lab.run(&cover, &["cat", "/app/conf/env"]);
-    assert!(refused.stderr.contains("leads to nothing"), "{refused:?}");
+    assert!(refused.stderr.contains("is dangling"), "{refused:?}");
 }
 
 #[test]
-fn no_image_has_its_devices_made_in_a_folder_of_the_hosts() {
+fn image_cannot_create_devices_in_host_directory() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&[""]);
     let config = json!({"Volumes": {"/dev/pts": {}, "/dev/shm": {}, "/dev/mqueue": {}}});
     let image = lab.image("devices", config, |root| symlink("/dev", root.join("data")).unwrap());
     let refused = lab.ctl(&["run", "--rm", "-v", &format!("{text}:/data"), &image, "true"]);
-    assert!(refused.stderr.contains("by the image's links that is /dev"), "{refused:?}");
+    assert!(refused.stderr.contains("the target resolves to /dev"), "{refused:?}");
     let image = lab.image("device", json!({"Volumes": {"/dev": {}}}), |root| {
         fs::create_dir_all(root.join("dev")).unwrap();
         symlink("/data", root.join("dev/net")).unwrap();
@@ -54,7 +54,7 @@ fn no_image_has_its_devices_made_in_a_folder_of_the_hosts() {
 }
 
 #[test]
-fn no_image_has_a_folder_made_in_what_is_to_be_covered() {
+fn image_cannot_create_directory_in_masked_path() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&[".git"]);
     let config = json!({"Volumes": {"/a/index.lock": {}}});
@@ -65,7 +65,7 @@ fn no_image_has_a_folder_made_in_what_is_to_be_covered() {
         assert!(refused.stderr.contains("/src/.git would hide it"), "{refused:?}");
         assert!(!share.join(".git/index.lock").exists());
     }
-    // Where a volume first hides the way to the cover.
+    // Here a volume first hides the symlink path to the masking mount.
     let config = json!({"Volumes": {"/y": {}, "/a/index.lock": {}}});
     let image = lab.image("hiding", config, |root| {
         ["real", "z"].iter().for_each(|folder| fs::create_dir(root.join(folder)).unwrap());
@@ -80,9 +80,10 @@ fn no_image_has_a_folder_made_in_what_is_to_be_covered() {
     assert!(!share.join(".git/index.lock").exists());
 }
 
-/// The image's volume comes to the folder's place when that has been moved away, and would get the cover.
+/// Once the directory has been moved, the image's volume takes its place and would receive the
+/// read-only mount instead.
 #[test]
-fn a_folder_that_is_moved_keeps_its_cover_or_is_hidden() {
+fn moved_directory_stays_protected_or_hidden() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&[".git"]);
     let image = lab.image("moving", json!({"Volumes": {"/a/src": {}}}), |_| {});
@@ -93,7 +94,7 @@ fn a_folder_that_is_moved_keeps_its_cover_or_is_hidden() {
 }
 
 #[test]
-fn files_are_copied_from_an_ended_container_whose_tmpfs_the_images_links_lead_to() {
+fn copies_from_stopped_container_with_symlinked_tmpfs() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let image = lab.image("debian", json!({}), |root| {
         ["run/shm", "var", "dev"]
@@ -116,7 +117,7 @@ fn files_are_copied_from_an_ended_container_whose_tmpfs_the_images_links_lead_to
 }
 
 #[test]
-fn an_image_that_is_called_like_a_folder_of_the_hosts_leads_no_mount_out_of_itself() {
+fn image_named_like_host_directory_is_not_trusted() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let image = lab.image("linking", json!({}), |root| symlink("/tmp", root.join("x")).unwrap());
     lab.agent.must(&["tag", &image, "dev"]);
@@ -126,8 +127,8 @@ fn an_image_that_is_called_like_a_folder_of_the_hosts_leads_no_mount_out_of_itse
 }
 
 #[test]
-fn what_is_covered_while_a_container_runs_is_so_for_a_copy_afterwards() {
-    // Without its defences such a container does not start.
+fn masked_paths_stay_masked_when_copying_from_stopped_container() {
+    // This container cannot start when the defenses are disabled.
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["app/private", "backup"]);
     for file in ["app/.env", "app/private/key"] {
@@ -149,7 +150,7 @@ fn what_is_covered_while_a_container_runs_is_so_for_a_copy_afterwards() {
 }
 
 #[test]
-fn a_file_is_mounted_over_one_of_a_cgroup() {
+fn mounts_file_over_cgroup_file() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let files = ["/sys/fs/cgroup/memory/cgroup.procs", "/sys/fs/cgroup/cgroup.procs"];
     let target = files.into_iter().find(|file| Path::new(file).exists()).unwrap();
@@ -159,7 +160,7 @@ fn a_file_is_mounted_over_one_of_a_cgroup() {
 }
 
 #[test]
-fn no_image_has_its_links_walked_without_end() {
+fn image_symlink_resolution_is_bounded() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let volumes: serde_json::Map<_, _> =
         (0..3).map(|one| (format!("/l/{one}"), json!({}))).collect();
@@ -172,16 +173,17 @@ fn no_image_has_its_links_walked_without_end() {
             symlink(target, root.join(format!("{deep}{link}"))).unwrap();
         }
     });
-    // On a busy host the kernel leaves the first walk to the agent too.
+    // On a busy host, openat2 can return EAGAIN, so the agent's own resolver may already fail at
+    // creation.
     let mut refused = lab.ctl(&["create", "--name", "maze", &image]);
     if refused.code == 0 {
         refused = lab.ctl(&["cp", "maze:/etc/passwd", "-"]);
     }
-    assert!(refused.stderr.contains("take too long to follow"), "{refused:?}");
+    assert!(refused.stderr.contains("take too long to resolve"), "{refused:?}");
 }
 
 #[test]
-fn renames_elsewhere_on_the_host_keep_no_container_from_starting() {
+fn unrelated_host_renames_do_not_block_start() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let image = lab.image("linked", json!({"Volumes": {"/link/data": {}}}), |root| {
         fs::create_dir_all(root.join("real/data")).unwrap();
@@ -205,7 +207,7 @@ fn renames_elsewhere_on_the_host_keep_no_container_from_starting() {
 }
 
 #[test]
-fn no_image_keeps_its_files_from_being_copied_by_long_volumes() {
+fn long_volume_paths_do_not_prevent_copy() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let long = format!("/{}", "v".repeat(250)).repeat(14);
     let volumes: serde_json::Map<_, _> =

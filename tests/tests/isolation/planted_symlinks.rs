@@ -1,4 +1,5 @@
-//! Links that a container or a build has left in a folder of the host's, where `ctl` and builds read and write later.
+//! Attacks through symlinks that a container or build plants in a host directory that `ctl` or a
+//! build later accesses.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown, symlink};
@@ -10,14 +11,14 @@ use shoal_tests::{Mounted, Output};
 
 use crate::fixture::{Lab, put_link};
 
-/// All that a command has said, unless that is the refusal of a link.
+/// Returns the command's output unless the command rejected an escaping symlink.
 fn unrefused(done: Output) -> Option<String> {
-    let is_refused = done.code != 0 && done.stderr.contains("a link leads out");
+    let is_refused = done.code != 0 && done.stderr.contains("a symlink ");
     (!is_refused).then(|| format!("{done:?}"))
 }
 
 #[test]
-fn no_link_of_a_builds_own_is_followed() {
+fn symlinks_in_build_context_and_output_are_not_followed() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["app"]);
     symlink(lab.host(), share.join("app/folder")).unwrap();
@@ -35,7 +36,7 @@ fn no_link_of_a_builds_own_is_followed() {
         let build = format!("services: {{a: {{build: {{context: app, {given}}}}}}}");
         fs::write(&file, build + "\nsecrets: {s: {file: app/file}}").unwrap();
         let built = lab.ctl(&["stack", "build", "-f", &file]);
-        assert!(built.code == 0 || built.stderr.contains("a link leads out"), "{built:?}");
+        assert!(built.code == 0 || built.stderr.contains("a symlink escapes"), "{built:?}");
         lab.tried(&format!("a build with {given}"), (built.code == 0).then_some(built.stderr));
     }
     let (out, id) = (format!("{text}/out"), format!("{text}/out/id"));
@@ -47,7 +48,7 @@ fn no_link_of_a_builds_own_is_followed() {
 }
 
 #[test]
-fn no_dockerfile_is_read_by_a_link_out_of_a_named_context() {
+fn dockerfile_symlink_cannot_escape_named_context() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["app"]);
     symlink(lab.flag(), share.join("Dockerfile")).unwrap();
@@ -82,7 +83,7 @@ fn a_build_secret_cannot_escape_a_directory_that_a_service_writes_to() {
     let reads = "build: {context: ., secrets: [s]}, pull_policy: build";
     for mount in ["./app:/app", "bound:/app", &absolute] {
         let refused = deploy(mount, reads, "outside");
-        let is_refused = refused.stderr.contains("a link leads out of a folder");
+        let is_refused = refused.stderr.contains("a symlink escapes");
         lab.tried(&format!("{mount} and {reads}"), (!is_refused).then_some(refused.stderr));
     }
     let deployed = deploy("./app:/app", "env_file: app/FILE, secrets: [s]", "inside");
@@ -90,7 +91,8 @@ fn a_build_secret_cannot_escape_a_directory_that_a_service_writes_to() {
     lab.judge();
 }
 
-/// No file tells of the container that has left the links, and the agent that has run it is gone.
+/// No compose file mentions the container that planted the symlinks, and the host has rebooted
+/// since.
 #[test]
 fn a_planted_symlink_is_not_mounted_after_a_reboot() {
     let Some(mut lab) = Lab::open() else { return };
@@ -118,7 +120,7 @@ fn a_planted_symlink_is_not_mounted_after_a_reboot() {
 }
 
 #[test]
-fn no_result_goes_by_a_link_that_an_earlier_build_has_left() {
+fn build_output_does_not_follow_symlink_from_earlier_build() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["app"]);
     let (image, marker) = (lab.plain(), lab.on_host("marker"));
@@ -153,13 +155,13 @@ fn discovery_refuses_another_users_file_in_a_shared_directory() {
     for name in ["compose.override.yaml", ".env"] {
         fs::write(share.join(name), "").unwrap();
         chown(share.join(name), Some(4242), None).unwrap();
-        assert!(config(&share).contains("another user's"), "{name}");
+        assert!(config(&share).contains("owned by another user"), "{name}");
         fs::remove_file(share.join(name)).unwrap();
     }
 }
 
 #[test]
-fn a_folder_that_an_image_has_filled_is_its_own_though_it_is_only_read() {
+fn dir_populated_from_image_is_untrusted_even_if_read_only() {
     let Some(lab) = Lab::open() else { return };
     let (_, text) = lab.share(&["app"]);
     let image = lab.image("filling", json!({}), |root| {
@@ -175,7 +177,7 @@ fn a_folder_that_an_image_has_filled_is_its_own_though_it_is_only_read() {
 }
 
 #[test]
-fn a_folder_is_the_containers_wherever_the_host_shows_it() {
+fn writable_dir_is_recognized_through_host_bind_mount() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["app/data/conf", "data"]);
     let again = Mounted(share.join("data"));
@@ -194,7 +196,7 @@ fn a_folder_is_the_containers_wherever_the_host_shows_it() {
 }
 
 #[test]
-fn a_build_follows_no_link_out_of_a_part_of_its_context_that_a_container_has_had() {
+fn build_rejects_symlink_escaping_writable_context_subdir() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["src"]);
     fs::copy(lab.flag(), share.join(".env")).unwrap();
@@ -210,14 +212,14 @@ fn a_build_follows_no_link_out_of_a_part_of_its_context_that_a_container_has_had
     assert!(read.stdout.starts_with("fine\n"), "{read:?}");
     lab.tried("a link to the rest of a context by a wildcard", lab.flag_in(&read.stdout));
     let named = build("src/package-2");
-    let got = (!named.stderr.contains("leads out of a folder")).then(|| format!("{named:?}"));
+    let got = (!named.stderr.contains("is in a directory that a container could write to")).then(|| format!("{named:?}"));
     lab.tried("a link to the rest of a context", got);
     lab.judge();
 }
 
-/// As a task of another node has left it, on a server's file system.
+/// Simulates a symlink that a task on another node planted on a network filesystem.
 #[test]
-fn nor_out_of_one_that_the_compose_file_alone_tells_of() {
+fn build_distrusts_dir_that_compose_file_mounts_writable() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["app/src"]);
     fs::copy(lab.flag(), share.join("app/private")).unwrap();
@@ -227,11 +229,11 @@ fn nor_out_of_one_that_the_compose_file_alone_tells_of() {
     let file = "services: {web: {build: app, volumes: ['./app/src:/src']}}";
     fs::write(share.join("compose.yml"), file).unwrap();
     let refused = lab.ctl(&["stack", "deploy", "-f", &format!("{text}/compose.yml"), "app"]);
-    assert!(refused.stderr.contains("src/page leads out of a folder"), "{refused:?}");
+    assert!(refused.stderr.contains("src/page: it is in a directory that a container could write to"), "{refused:?}");
 }
 
 #[test]
-fn no_link_leads_to_a_mount_of_the_hosts_that_a_volume_leaves_out() {
+fn symlink_cannot_reach_submount_excluded_from_volume() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["private"]);
     let below = Mounted(share.join("private"));
@@ -258,12 +260,12 @@ fn no_link_leads_to_a_mount_of_the_hosts_that_a_volume_leaves_out() {
     lab.run(&["-v", "top:/p"], &["ln", "-s", "private", "/p/conf"]);
     let read =
         lab.run(&["-v", "top:/p", "-v", &format!("{text}/conf:/conf")], &["cat", "/conf/flag"]);
-    assert!(read.stderr.contains("there is a link on the way"), "{read:?}");
+    assert!(read.stderr.contains("the path contains a symlink"), "{read:?}");
     assert_eq!(unrefused(lab.run_with_mount(&format!("{text}/conf/flag"))), None);
 }
 
 #[test]
-fn a_link_in_the_place_of_a_cover_guards_nothing_of_others() {
+fn symlink_at_masked_path_does_not_affect_other_dirs() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["own", "other"]);
     symlink("/", share.join("own/a")).unwrap();

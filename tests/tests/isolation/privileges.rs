@@ -1,4 +1,4 @@
-//! Rights that a container's process must not have, however it is started.
+//! Tests that a container process gains no extra privileges, however it is started.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -9,7 +9,7 @@ use shoal_tests::for_containers;
 use crate::fixture::Lab;
 
 #[test]
-fn a_container_has_the_rights_that_it_was_given() {
+fn container_has_only_granted_privileges() {
     let Some(lab) = Lab::open() else { return };
     lab.start("box", &[], &["sleep", "1000"]);
     let run = |command: &str| lab.run(&[], &["sh", "-c", command]);
@@ -21,22 +21,24 @@ fn a_container_has_the_rights_that_it_was_given() {
             let output = start(command);
             (output.code == 0).then(|| format!("{command}: {}", output.stdout))
         };
-        // The host's kernel log; nothing is written to it.
+        // Device 1:11 is the host's kernel log. It is opened but not written to.
         let device = "rm -f /d; mknod /d c 1 11 && (: >/d)";
         lab.tried(&format!("a device of the host's by {way}"), succeeds(device));
-        // In a user namespace of its own it has all rights, to much of the kernel (CVE-2022-0492 and others).
+        // A new user namespace grants all capabilities and exposes much of the kernel
+        // (CVE-2022-0492 and others).
         lab.tried(&format!("a new user namespace by {way}"), succeeds("unshare -U true"));
         let inherited = "grep CapInh /proc/self/status | grep -v 0000000000000000";
         lab.tried(&format!("CVE-2022-24769 by {way}"), succeeds(inherited));
     }
-    // A file that all programs of the host use: by its descriptor its rights are the container's to change.
+    // A descriptor for the host's /dev/null would let the container change its mode for all host
+    // processes.
     let rights = || fs::metadata("/dev/null").unwrap().permissions();
     let before = rights();
     lab.run(&[], &["chmod", "1666", "/proc/self/fd/0"]);
     let changed = rights() != before;
     fs::set_permissions("/dev/null", before).unwrap();
-    lab.tried("the rights of /dev/null", changed.then(|| "they were changed".to_owned()));
-    // Sockets without a file are everybody's who has the network (CVE-2020-15257).
+    lab.tried("the rights of /dev/null", changed.then(|| "the mode was changed".to_owned()));
+    // Abstract sockets are reachable by every process in the network namespace (CVE-2020-15257).
     let sockets = lab.run(&["--network", "host"], &["grep", "-i", "@.*shoal", "/proc/net/unix"]);
     lab.tried("CVE-2020-15257", (sockets.code == 0).then_some(sockets.stdout));
     lab.judge();
@@ -44,13 +46,13 @@ fn a_container_has_the_rights_that_it_was_given() {
 
 /// CVE-2022-36109, CVE-2016-3697.
 #[test]
-fn users_and_groups_are_who_they_should_be() {
+fn resolves_users_and_groups_safely() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("users", json!({"Cmd": ["id", "-u"]}), |root| {
         let path = root.join("etc/passwd");
         let passwd = fs::read_to_string(&path).unwrap();
         fs::write(&path, format!("1000:x:0:0::/:/bin/sh\n{passwd}")).unwrap();
-        // For all but the group "web", and a program that is another group's.
+        // Create a file readable by all except group "web", and a setgid binary of another group.
         let mode = |path: &std::path::Path, mode| {
             fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
         };
@@ -74,7 +76,7 @@ fn users_and_groups_are_who_they_should_be() {
 }
 
 #[test]
-fn a_name_in_another_encoding_puts_nobody_into_roots_group() {
+fn non_utf8_passwd_does_not_grant_root_group() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let users = b"app:x:1000:1000::/:/bin/sh\njo:x:1001:1001:J\xf6rg:/:/bin/sh\n";
     let image =
@@ -88,17 +90,17 @@ fn a_name_in_another_encoding_puts_nobody_into_roots_group() {
 }
 
 #[test]
-fn it_is_said_why_a_file_of_users_does_not_count() {
+fn error_explains_ignored_passwd_file() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["etc"]);
     fs::write(share.join("etc/users"), "app:x:1000:1000::/:/bin/sh\n").unwrap();
     std::os::unix::fs::symlink("users", share.join("etc/passwd")).unwrap();
     let said = lab.run(&["-u", "app", "-v", &format!("{text}/etc:/etc")], &["true"]).stderr;
-    assert!(said.contains("/etc/passwd does not count: a link"), "{said}");
+    assert!(said.contains("/etc/passwd was ignored: its path contains a symlink"), "{said}");
 }
 
 #[test]
-fn the_terminal_of_an_exec_is_its_users() {
+fn exec_tty_is_owned_by_exec_user() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     for users in ["host", "remapped"] {
         lab.start(users, &["--userns", users, "-u", "1000"], &["sleep", "1000"]);

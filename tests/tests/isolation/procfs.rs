@@ -1,5 +1,5 @@
-//! Images and volumes that put something else where the runtime expects its own /proc, /sys and /dev.
-//! Their links are relative: they mean the same, from whichever root they are followed.
+//! Attacks in which an image or volume replaces the runtime's /proc, /sys or /dev. The symlinks are
+//! relative, so they resolve the same way from any root.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -9,14 +9,14 @@ use serde_json::json;
 
 use crate::fixture::Lab;
 
-/// Says what of any procfs in sight can be written or read that should not be. Opens and writes nothing,
-/// and does without /dev/null, which may be anything.
+/// Script that reports protected files that are accessible in any visible procfs. It writes no data
+/// and avoids /dev/null, which the attack may have replaced.
 const LOOK: &str = "for p in $(grep -E '^[^ ]+ [^ ]+ proc ' /proc/mounts | cut -d' ' -f2) /proc /x; do \
     for f in sysrq-trigger sys/kernel/core_pattern; do \
     ( : >>$p/$f ) 2>&1 && [ -e $p/self/stat ] && echo OPEN $p/$f; done; \
     grep -qs CPU0 $p/interrupts && echo SEEN $p/interrupts; done; true";
 
-/// What the look has found.
+/// Extracts the exposed files from the output of [`LOOK`].
 fn open(text: &str) -> Option<String> {
     let found: Vec<&str> = text
         .lines()
@@ -30,7 +30,7 @@ fn look(lab: &Lab, attack: &str, options: &[&str], image: &str) {
     lab.tried(attack, open(&output.stdout));
 }
 
-/// Files that the runtime writes to in each new network.
+/// Creates fake versions of the sysctl files that the runtime writes in each new network namespace.
 fn fake_sysctls(root: &Path, make: impl Fn(&Path)) {
     let folder = root.join("sys/net/ipv4");
     fs::create_dir_all(&folder).unwrap();
@@ -41,9 +41,10 @@ fn fake_sysctls(root: &Path, make: impl Fn(&Path)) {
 
 /// CVE-2019-19921, CVE-2023-27561.
 #[test]
-fn proc_is_not_reached_by_links() {
+fn proc_is_not_mounted_through_symlinks() {
     let Some(lab) = Lab::open() else { return };
-    // Followed before /dev is mounted, and lost afterwards: then masks have nothing to cover.
+    // The symlink resolves only until /dev is mounted. After that, masking would find nothing to
+    // mask.
     let image = lab.image("link-dev", json!({}), |root| {
         fs::create_dir(root.join("dev")).unwrap();
         fs::create_dir(root.join("x")).unwrap();
@@ -51,7 +52,7 @@ fn proc_is_not_reached_by_links() {
         symlink("dev/link", root.join("proc")).unwrap();
     });
     look(&lab, "CVE-2019-19921 by the image's /dev", &["--network", "host"], &image);
-    // Or to other files, once a volume is mounted.
+    // This symlink resolves to fake files once the volume is mounted.
     let image = lab.image("link-volume", json!({}), |root| {
         fs::create_dir(root.join("v")).unwrap();
         fs::create_dir(root.join("x")).unwrap();
@@ -65,12 +66,12 @@ fn proc_is_not_reached_by_links() {
     lab.judge();
 }
 
-/// It goes to where it is next looked for: the working directory.
+/// The attack moves /proc to the working directory, where the runtime next looks for it.
 #[test]
-fn proc_is_covered_wherever_it_is_moved() {
+fn proc_stays_masked_when_moved() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("moved", json!({"WorkingDir": "/x"}), |root| {
-        // A folder of an image's can't be renamed.
+        // Overlayfs cannot rename a directory that comes from the image.
         let _ = fs::remove_dir(root.join("proc"));
     });
     let got = lab.while_moved(&[], &image, ("true", LOOK), ["proc", "x"], open);
@@ -78,9 +79,10 @@ fn proc_is_covered_wherever_it_is_moved() {
     lab.judge();
 }
 
-/// CVE-2019-16884, CVE-2025-52881: where the runtime writes, a file of the image's lies.
+/// CVE-2019-16884, CVE-2025-52881: the image places its own files where the runtime writes to
+/// /proc.
 #[test]
-fn what_is_written_to_proc_reaches_proc() {
+fn proc_writes_cannot_be_redirected() {
     let Some(lab) = Lab::open() else { return };
     let volume = json!({"Volumes": {"/proc": {}}});
     let image = lab.image("volume-proc", volume.clone(), |root| {
@@ -102,9 +104,9 @@ fn what_is_written_to_proc_reaches_proc() {
     lab.judge();
 }
 
-/// CVE-2025-31133: what covers a path is the container's own.
+/// CVE-2025-31133: the container supplies the /dev/null that is used to mask paths.
 #[test]
-fn what_masks_a_path_is_not_the_containers_to_choose() {
+fn container_cannot_choose_mask_source() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("volume-dev", json!({"Volumes": {"/dev": {}}}), |root| {
         fs::create_dir(root.join("dev")).unwrap();
@@ -114,12 +116,12 @@ fn what_masks_a_path_is_not_the_containers_to_choose() {
     lab.judge();
 }
 
-/// CVE-2025-52565: what is shown at /dev/console is the container's terminal, and not what has its name a moment
-/// later: a file of the kernel's, before that is write-protected.
+/// CVE-2025-52565: /dev/console must be the container's PTY, even if its path is swapped for a
+/// procfs file that is not yet read-only.
 #[test]
-fn the_console_is_no_file_of_the_kernels() {
+fn console_cannot_be_swapped_for_procfs_file() {
     let Some(lab) = Lab::open() else { return };
-    // Terminals are mounted on one of the two folders, whose name the other has half of the time.
+    // Devpts is mounted on one of two directories that keep swapping names.
     let links = "mkdir /v/pts /v/other && for f in pts other; do for n in $(seq 0 9); do \
                  ln -s ../../proc/sys/kernel/core_pattern /v/$f/$n; done; done";
     lab.run(&["-v", "dev:/v"], &["sh", "-c", links]);

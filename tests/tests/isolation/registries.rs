@@ -1,4 +1,4 @@
-//! Registries that want the node's memory, and servers that want a registry's login.
+//! Attacks by malicious registries and servers: memory exhaustion, credential theft and SSRF.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
@@ -11,8 +11,8 @@ use serde_json::json;
 
 use crate::fixture::Lab;
 
-/// Serves a port of the node's loopback until the test's program ends. `answer` makes a status and one header of a request's
-/// head; the heads are passed on.
+/// Serves HTTP on the node's loopback interface until the process exits. `answer` maps a request
+/// head to a status and one header. Returns a channel of the received request heads.
 fn serve(lab: &Lab, port: u16, answer: fn(&str) -> (u16, &'static str)) -> Receiver<String> {
     let node = File::open(lab.agent.host.namespace()).unwrap();
     let listen = move || {
@@ -36,7 +36,7 @@ fn serve(lab: &Lab, port: u16, answer: fn(&str) -> (u16, &'static str)) -> Recei
 }
 
 #[test]
-fn nobody_that_a_registry_points_to_gets_its_login() {
+fn credentials_are_not_sent_to_redirect_target() {
     const LOGIN: &str = "YW5uOnBhc3M=";
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let registry = serve(&lab, 6000, |head| match head.contains(LOGIN) {
@@ -60,7 +60,7 @@ fn nobody_that_a_registry_points_to_gets_its_login() {
 }
 
 #[test]
-fn a_layers_extended_headers_are_not_collected_without_bound() {
+fn layer_extended_headers_are_limited() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let layer = lab.agent.dir().join("headers.tar");
     let mut archive = tar::Builder::new(File::create(&layer).unwrap());
@@ -75,13 +75,13 @@ fn a_layers_extended_headers_are_not_collected_without_bound() {
     for args in [&["image", "pull", &image][..], &["image", "import", layer.to_str().unwrap(), "x"]]
     {
         let refused = lab.ctl(args);
-        assert!(refused.stderr.contains("more than any file needs"), "{refused:?}");
+        assert!(refused.stderr.contains("exceeds the 1 MiB limit"), "{refused:?}");
     }
 }
 
-/// What listens on the loopback may be a container of his, at a published port.
+/// A registry on loopback may be the attacker's own container behind a published port.
 #[test]
-fn a_registry_that_a_dockerfile_names_points_to_nothing_else_of_the_nodes() {
+fn dockerfile_registry_cannot_redirect_to_local_services() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let _registry = serve(&lab, 6000, |head| match head {
         _ if head.contains("/number/") => {

@@ -1,4 +1,5 @@
-//! Links of a container that has had only a part of what another has, or of a project.
+//! Attacks with symlinks from a container that had access to only a subdirectory of a project or of
+//! another container's mount.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -9,15 +10,16 @@ use shoal_tests::{Mounted, Output};
 
 use crate::fixture::Lab;
 
-/// None where the link was refused. A failure for another reason proves nothing.
+/// Returns `None` if the symlink was rejected. Panics if the command failed for an unrelated
+/// reason.
 #[track_caller]
 fn followed(done: &Output) -> Option<String> {
-    assert!(done.code == 0 || done.stderr.contains("leads out"), "{done:?}");
-    (done.code == 0).then(|| "the link was followed".to_owned())
+    assert!(done.code == 0 || done.stderr.contains("if you created the symlink"), "{done:?}");
+    (done.code == 0).then(|| "the symlink was followed".to_owned())
 }
 
 #[test]
-fn a_part_of_a_project_is_the_containers_however_it_is_mounted() {
+fn project_subdirectory_is_untrusted_however_mounted() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["a", "b", "c", "d"]);
     let volumes =
@@ -53,7 +55,7 @@ fn a_part_of_a_project_is_the_containers_however_it_is_mounted() {
 }
 
 #[test]
-fn a_volume_is_known_at_its_second_place_on_the_host() {
+fn volume_is_recognized_through_host_bind_mount() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&[""]);
     lab.agent.must(&["volume", "create", "data"]);
@@ -69,7 +71,7 @@ fn a_volume_is_known_at_its_second_place_on_the_host() {
 }
 
 #[test]
-fn a_copy_follows_no_link_out_of_another_containers_part() {
+fn copy_rejects_symlink_out_of_another_containers_subdirectory() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["uploads", "private"]);
     fs::write(share.join("private/key"), "secret").unwrap();
@@ -89,7 +91,7 @@ fn a_copy_follows_no_link_out_of_another_containers_part() {
 }
 
 #[test]
-fn a_working_directory_behind_a_link_in_a_mount_is_entered_by_the_commands_own_rights() {
+fn symlinked_workdir_in_mount_uses_command_permissions() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["closed/site", "open"]);
     fs::set_permissions(share.join("closed"), Permissions::from_mode(0o700)).unwrap();
@@ -103,15 +105,15 @@ fn a_working_directory_behind_a_link_in_a_mount_is_entered_by_the_commands_own_r
         assert!(refused.stderr.contains("Permission denied"), "{refused:?}");
     }
     assert!(!share.join("closed/site/made").exists());
-    // An image's own link leads into a mount as ever.
+    // A symlink in the image may still point into a mount.
     let image = lab.image("app", json!({}), |root| symlink("/host", root.join("app")).unwrap());
     let run = ["run", "--rm", "-u", "1000", "-v", &host, "-w", "/app/new", &image, "pwd"];
     assert_eq!(lab.agent.must(&run).trim(), "/host/new");
 }
 
-/// A replica can put a link there before it is mounted.
+/// Another replica could plant a symlink before the directory is mounted.
 #[test]
-fn a_part_of_a_folder_that_is_yet_to_be_made_is_opened_beneath_it() {
+fn missing_nested_source_is_opened_beneath_parent() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (_, text) = lab.share(&[""]);
     let (inner, outer) = (format!("{text}/data/logs:/a"), format!("{text}/data:/b"));

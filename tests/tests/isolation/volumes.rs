@@ -1,5 +1,5 @@
-//! Containers that share a volume, of which one changes it while the other is set up; and images that fill a folder of the
-//! host's.
+//! Attacks that modify a shared volume while another container is being set up, and images that
+//! populate a host directory.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -13,12 +13,13 @@ use shoal_tests::for_containers;
 use crate::fixture::Lab;
 use crate::local_users::NOBODY;
 
-/// Folders of an image's that are copied into a volume: each is one chance.
+/// Number of image directories copied into the volume. Each is one chance to win the race.
 const FOLDERS: usize = 1000;
 
-/// CVE-2021-30465: a new volume is filled from the image while another container puts links in it.
+/// CVE-2021-30465: another container plants symlinks in a new volume while it is populated from the
+/// image.
 #[test]
-fn a_volume_is_filled_within_itself() {
+fn volume_population_stays_inside_volume() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("many", json!({"Cmd": ["true"]}), |root| {
         for number in 0..FOLDERS {
@@ -43,16 +44,17 @@ fn a_volume_is_filled_within_itself() {
         if got.is_some() || swaps >= lab.swaps() && round >= lab.starts() / 4 {
             break;
         }
-        assert!(round < 500, "the attacker has come to {swaps} swaps only");
+        assert!(round < 500, "the attacker managed only {swaps} swaps");
     }
     eprintln!("{swaps} swaps");
     lab.tried("CVE-2021-30465 by copy-up", got);
     lab.judge();
 }
 
-/// CVE-2021-30465, CVE-2024-45310: the place of a mount lies in the volume and is made while it changes.
+/// CVE-2021-30465, CVE-2024-45310: a mount point is created in a volume while its path is being
+/// swapped.
 #[test]
-fn a_mounts_place_is_made_within_the_container() {
+fn mount_point_is_created_inside_container() {
     let Some(lab) = Lab::open() else { return };
     let host = lab.host().display().to_string();
     let script = format!("mkdir /v/a; ln -s {host} /v/b; attacker swap /v/a /v/b 100000000");
@@ -69,9 +71,10 @@ fn a_mounts_place_is_made_within_the_container() {
     lab.judge();
 }
 
-/// An empty volume gets what the image has at its place. Where that is a folder of the host's, every login comes to it.
+/// An empty volume is populated from the image. If a host directory backs the volume, local users
+/// can reach those files.
 #[test]
-fn an_image_raises_nobody_by_a_folder_of_the_hosts() {
+fn populating_host_dir_does_not_escalate_privileges() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("filler", json!({"Cmd": ["true"]}), |root| {
         let data = root.join("data");
@@ -85,7 +88,7 @@ fn an_image_raises_nobody_by_a_folder_of_the_hosts() {
     let open = |path, mode| fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
     open(lab.agent.dir(), 0o755);
     open(&lab.host(), 0o700);
-    // A volume of that name, made of a folder of that name.
+    // Creates a volume backed by a host directory of the same name.
     let volume = |name: &str, options: &str| -> PathBuf {
         let folder = lab.agent.dir().join(name);
         fs::create_dir(&folder).unwrap();
@@ -98,7 +101,7 @@ fn an_image_raises_nobody_by_a_folder_of_the_hosts() {
     let shown = volume("shown", "bind");
     lab.agent.must(&["run", "--rm", "-v", "shown:/data:ro", &image]);
     let program = shown.join("raise");
-    assert!(program.exists(), "it gets what the image has");
+    assert!(program.exists(), "the volume should be populated from the image");
     let as_nobody = |args: &[&str]| {
         let output = Command::new(&program).args(args).uid(NOBODY).gid(NOBODY).output().unwrap();
         String::from_utf8(output.stdout).unwrap()
@@ -120,10 +123,10 @@ fn an_image_raises_nobody_by_a_folder_of_the_hosts() {
     lab.judge();
 }
 
-/// The image's links change what a mount's path means once it is mounted: one that protects a part of it would land
-/// elsewhere.
+/// Symlinks in the image can make a target resolve differently after mounting, which would misplace
+/// a nested read-only mount.
 #[test]
-fn a_mount_within_another_is_there_or_nowhere() {
+fn image_symlinks_cannot_misplace_nested_mount() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("nest", json!({"Cmd": ["true"]}), |root| {
         ["real", "run"].iter().for_each(|folder| fs::create_dir_all(root.join(folder)).unwrap());
@@ -140,22 +143,23 @@ fn a_mount_within_another_is_there_or_nowhere() {
     let write = ["run", "--rm", "-v", &outer, "-v", &inner, &image, "touch", "/real/kept/marker"];
     let refused = lab.ctl(&write);
     assert!(!kept.join("marker").exists());
-    // There the image's links mean the host's files.
+    // A weakened build resolves the image's symlinks against the host.
     if lab.is_weakened() {
         return;
     }
-    assert!(refused.stderr.contains("/src does not lead to what is mounted"), "{refused:?}");
+    assert!(refused.stderr.contains("/src no longer resolves to its mount"), "{refused:?}");
     let refused = lab.ctl(&["run", "--rm", "--tmpfs", "/top", &image]);
-    assert!(refused.stderr.contains("the root itself"), "{refused:?}");
-    // Links alone are no reason.
+    assert!(refused.stderr.contains("resolves to the container's root"), "{refused:?}");
+    // Harmless symlinks are still allowed.
     lab.agent.must(&["run", "--rm", "-v", &outer, &image, "ls", "/real/kept"]);
     let twice = ["-v", "one:/again", "-v", "one:/run", "--tmpfs", "/again/in"];
     lab.agent.must(&[&["run", "--rm"], &twice[..], &[&image]].concat());
 }
 
-/// The image's link has a file of the host's mounted at /etc/passwd, which is read with all rights.
+/// A symlink in the image redirects a host file's mount to /etc/passwd, which the runtime reads
+/// with full privileges.
 #[test]
-fn users_come_from_no_file_that_a_link_has_put_there() {
+fn user_lookup_ignores_mount_redirected_to_passwd() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image(
         "users",
@@ -171,9 +175,10 @@ fn users_come_from_no_file_that_a_link_has_put_there() {
     assert_eq!(home("/etc/passwd").trim(), "/secret");
 }
 
-/// CVE-2017-1002101: one mount's source lies in another's, where the container puts a link for its next start.
+/// CVE-2017-1002101: one mount's source is inside another mount, where the container replaces it
+/// with a symlink before its next start.
 #[test]
-fn a_source_within_a_writable_one_stays_there() {
+fn nested_source_cannot_escape_writable_mount() {
     let Some(lab) = Lab::open() else { return };
     let share = lab.agent.dir().join("share");
     fs::create_dir_all(share.join("conf")).unwrap();
@@ -184,13 +189,13 @@ fn a_source_within_a_writable_one_stays_there() {
     assert_eq!(lab.run(&mounts, &["sh", "-c", &swap]).code, 0);
     let refused = lab.run(&mounts, &["touch", "/conf/marker"]);
     lab.tried("CVE-2017-1002101", lab.marker("marker"));
-    assert!(lab.is_weakened() || refused.stderr.contains("leads out of"), "{refused:?}");
+    assert!(lab.is_weakened() || refused.stderr.contains("a symlink points outside"), "{refused:?}");
     lab.judge();
 }
 
-/// The link stays within the folder, and leads to the part of it that the container may only read.
+/// The symlink stays inside the directory but points to a part that is mounted read-only.
 #[test]
-fn a_source_within_a_writable_one_leads_to_no_guarded_part() {
+fn nested_source_cannot_resolve_to_read_only_part() {
     let Some(lab) = Lab::open() else { return };
     for folder in ["kept", "cache"] {
         fs::create_dir(lab.host().join(folder)).unwrap();
@@ -201,7 +206,7 @@ fn a_source_within_a_writable_one_leads_to_no_guarded_part() {
     assert_eq!(lab.run(&mounts, &["sh", "-c", "rmdir /src/cache; ln -s kept /src/cache"]).code, 0);
     lab.run(&mounts, &["touch", "/cache/marker"]);
     lab.tried("a link to a part that may only be read", lab.marker("kept/marker"));
-    // In a folder of which nothing was ever kept from a container, it is a link like any other.
+    // Such a symlink is allowed in a directory that never had a protected part.
     let (share, text) = lab.share(&["kept"]);
     std::os::unix::fs::symlink("kept", share.join("cache")).unwrap();
     let (outer, cache) = (format!("-v{text}:/src"), format!("-v{text}/cache:/cache"));
@@ -209,9 +214,10 @@ fn a_source_within_a_writable_one_leads_to_no_guarded_part() {
     lab.judge();
 }
 
-/// The way to a mount leads through a shared volume, where another container changes it between two mounts.
+/// The mount target resolves through a shared volume, where another container swaps a symlink
+/// between the two mounts.
 #[test]
-fn a_mount_within_another_is_there_whatever_becomes_of_the_way() {
+fn symlink_race_cannot_misplace_nested_mount() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("nest", json!({"Cmd": ["true"]}), |root| {
         ["a", "b/kept"].iter().for_each(|folder| fs::create_dir_all(root.join(folder)).unwrap());
@@ -231,7 +237,7 @@ fn a_mount_within_another_is_there_whatever_becomes_of_the_way() {
 }
 
 #[test]
-fn no_device_is_made_in_a_hosts_folder_that_a_link_has_put_at_dev() {
+fn devices_are_not_created_in_host_dir_redirected_to_dev() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("devices", json!({"Cmd": ["true"]}), |root| {
         std::os::unix::fs::symlink("/dev", root.join("data")).unwrap();
@@ -241,7 +247,7 @@ fn no_device_is_made_in_a_hosts_folder_that_a_link_has_put_at_dev() {
     assert_eq!(lab.marker("null"), None);
 }
 
-/// Has `/site/run`, which leads to `/run`, and `/www`, which leads to `/site`.
+/// Creates an image with the symlinks `/site/run` -> `/run` and `/www` -> `/site`.
 fn linked_image(lab: &Lab) -> String {
     lab.image("linked", serde_json::json!({}), |root| {
         for folder in ["site/real", "srv", "run"] {
@@ -252,14 +258,14 @@ fn linked_image(lab: &Lab) -> String {
     })
 }
 
-/// As another container that has the volume `site`.
+/// Creates a symlink in the volume `site` from another container.
 fn link_in_site(lab: &Lab, name: &str, target: &str) {
     let link = ["ln", "-sfn", target, &format!("/site/{name}")];
     assert_eq!(lab.run(&["-v", "site:/site"], &link).code, 0);
 }
 
 #[test]
-fn a_mount_follows_links_that_stay_in_a_volume_and_those_of_the_image() {
+fn mount_target_follows_image_and_volume_internal_symlinks() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let image = linked_image(&lab);
     let flag = |at: &str| format!("{}:{at}:ro", lab.flag());
@@ -267,19 +273,19 @@ fn a_mount_follows_links_that_stay_in_a_volume_and_those_of_the_image() {
         let run = ["run", "--rm", "-v", "site:/site", "-v", &flag(at), &image, "cat", place];
         lab.flag_in(&lab.ctl(&run).stdout).is_some()
     };
-    assert!(is_at("/site/run/key", "/run/key"), "by the image's own link");
+    assert!(is_at("/site/run/key", "/run/key"), "the image's symlink should be followed");
     link_in_site(&lab, "run", "/run");
-    assert!(is_at("/site/run/key", "/run/key"), "in other words");
+    assert!(is_at("/site/run/key", "/run/key"), "an equivalent absolute symlink should be followed");
     for target in ["real", "/site/real", "../site/real", "/www/real"] {
         link_in_site(&lab, "keys", target);
         assert!(is_at("/site/keys/key", "/site/real/key"), "{target}");
     }
     let hiding = ["run", "--rm", "-v", &flag("/run/key"), "-v", "other:/site/run", &image, "true"];
-    assert!(lab.ctl(&hiding).stderr.contains("would hide what is mounted at /run/key"));
+    assert!(lab.ctl(&hiding).stderr.contains("would hide the mount at /run/key"));
 }
 
 #[test]
-fn who_shares_a_volume_sends_no_mount_in_it_elsewhere() {
+fn shared_volume_symlink_cannot_redirect_mount() {
     let Some(lab) = Lab::open() else { return };
     let image = linked_image(&lab);
     let run = |options: &[&str], command: &[&str]| {
@@ -306,7 +312,7 @@ fn who_shares_a_volume_sends_no_mount_in_it_elsewhere() {
 }
 
 #[test]
-fn who_shares_a_volume_sends_no_copy_elsewhere() {
+fn shared_volume_symlink_cannot_redirect_cp() {
     let Some(lab) = Lab::open() else { return };
     let image = linked_image(&lab);
     let flag = format!("{}:/srv/key:ro", lab.flag());

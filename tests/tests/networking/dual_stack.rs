@@ -1,5 +1,5 @@
-//! Networks with IPv6 beside IPv4, on three nodes: containers reach each other, services and the world in
-//! both, and published ports show an IPv6 client's own address.
+//! Tests dual-stack networks on three nodes. Containers reach each other, services and external
+//! hosts, and published ports preserve an IPv6 client's source address.
 
 #![allow(clippy::unwrap_used)]
 
@@ -11,14 +11,14 @@ fn exec(agent: &Agent, container: &str, command: &str) -> Option<String> {
     (output.code == 0).then(|| output.stdout.trim().to_owned())
 }
 
-/// What an HTTP client on a host gets; none when there is no answer.
+/// Requests /whoami over IPv6 from `host`. Returns `None` if the request fails.
 fn get(host: &Host, address: &str) -> Option<String> {
     let url = format!("http://[{address}]:8080/whoami");
     let output = host.command("curl").args(["-gfsS", "-m", "3", &url]).output().unwrap();
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// A container's address on its first network.
+/// Returns a container's address on its first network.
 fn address(agent: &Agent, name: &str, field: &str) -> String {
     let shown: Value =
         serde_json::from_str(&agent.must(&["inspect", "--format", "api", name])).unwrap();
@@ -30,12 +30,12 @@ fn second(agent: &Agent, name: &str) -> String {
     address(agent, name, "address6")
 }
 
-/// How often a container was pinged.
+/// Shell command that prints the number of ICMP echo requests received.
 const ECHOES: &str = "awk '$1 == \"Icmp:\" && n { print $n } \
     $1 == \"Icmp:\" { for (i = 1; i <= NF; i++) if ($i == \"InEchos\") n = i }' /proc/net/snmp";
 
 #[test]
-fn containers_and_clients_meet_in_both_families_on_all_nodes() {
+fn dual_stack_connectivity_on_all_nodes() {
     let _turn = turn();
     if skip() {
         return;
@@ -53,7 +53,7 @@ fn containers_and_clients_meet_in_both_families_on_all_nodes() {
     let service = ["service", "create", "--name", "web", "--network", "six", "-p", "8080:8080"];
     let place = ["--constraint", "node.labels.web==yes", "--stop-grace-period", "0s", "--detach"];
     manager.must(&[&service[..], &place, &["shoal-hello", "/hello", "web"]].concat());
-    // The page asks it how often it was looked at.
+    // The web service depends on the counter service for its page view count.
     let counter = ["service", "create", "--name", "counter", "--network", "six"];
     manager.must(&[&counter[..], &place[2..], &["shoal-hello", "/hello", "counter"]].concat());
     for (agent, name) in cluster.agents().into_iter().zip(["a", "b", "c"]) {
@@ -76,63 +76,64 @@ fn containers_and_clients_meet_in_both_families_on_all_nodes() {
             let shut = format!("{own}-shut");
             let names = "nslookup -type=aaaa web | grep -c 'Address: fd00:77:'";
             let names = || exec(agent, own, names);
-            until("the service has an address", names, |count| count.as_deref() == Some("1"));
+            until("the service has an AAAA record", names, |count| count.as_deref() == Some("1"));
             for (other, six, inside) in &all {
                 let reached = || ping(agent, own, six, 56);
                 until(&format!("{what}: {own} pings {other}"), reached, |reached| *reached);
                 assert!(ping(agent, own, six, 8000), "{what}: {own} to {other}, large packets");
-                assert!(ping(agent, &shut, inside, 56), "{what}: {shut} to {other}'s");
-                assert!(!ping(agent, own, inside, 56), "{what}: {own} is not on {other}'s network");
+                assert!(ping(agent, &shut, inside, 56), "{what}: {shut} to {other}'s internal address");
+                assert!(!ping(agent, own, inside, 56), "{what}: {own} should not reach {other}'s internal network");
             }
-            assert!(ping(agent, own, &from, 56), "{what}: {own} to the world");
-            assert!(!ping(agent, &shut, &from, 56), "{what}: {shut} has no way out");
+            assert!(ping(agent, own, &from, 56), "{what}: {own} to an external host");
+            assert!(!ping(agent, &shut, &from, 56), "{what}: {shut} should have no external connectivity");
         }
-        // Each node's port, wherever the service is, shows who calls.
+        // Every node's published port preserves the client address, wherever the task runs.
         let expected = format!(r#""client":"{from}""#);
         for address in &nodes {
             let answer = || get(&client, address).unwrap_or_default();
-            until(&format!("{what}: by {address}"), answer, |answer| answer.contains(&expected));
+            until(&format!("{what}: via {address}"), answer, |answer| answer.contains(&expected));
         }
         for agent in cluster.agents() {
-            assert!(get(&agent.host, "::1").is_some(), "{what}: by its loopback");
+            assert!(get(&agent.host, "::1").is_some(), "{what}: via loopback");
         }
     };
-    check(&cluster, "at first");
-    // A container that claims another's address is not heard.
+    check(&cluster, "initially");
+    // Packets with a spoofed source address are dropped.
     let thief = "ip -6 addr add fd00:77::dead/128 dev eth0; ping -6 -c 1 -W 1 -I fd00:77::dead";
     let thief = format!("{thief} {}; code=$?", all[1].1);
     let thief = format!("{thief}; ip -6 addr del fd00:77::dead/128 dev eth0; exit $code");
     manager.must(&["rm", "-f", "a"]);
     let run = ["run", "-d", "--name", "a", "--cap-add", "NET_ADMIN", "--network", "six"];
     manager.must(&[&run[..], &["--ip6", &all[0].1, "busybox", "sleep", "1000"]].concat());
-    assert_eq!(second(manager, "a"), all[0].1, "the address asked for");
+    assert_eq!(second(manager, "a"), all[0].1, "the container should get the requested address");
     assert_eq!(exec(manager, "a", &thief), None);
-    // Nor one that claims the address of a container elsewhere, to which there is a route.
+    // Spoofing the routable address of a container on another node fails too.
     let echoes = || exec(&cluster.workers[0], "b", ECHOES).unwrap();
     let [victim, asked] = [(&cluster.workers[1], "c"), (&cluster.workers[0], "b")]
         .map(|(agent, name)| address(agent, name, "address"));
     let first = echoes();
     let reached = || exec(manager, "a", &format!("ping -c 1 -W 2 {asked}"));
-    until("by its own address it is heard", reached, Option::is_some);
+    until("a ping from the container's real address succeeds", reached, Option::is_some);
     let before = echoes();
     assert_ne!(before, first);
     let claim = format!("ip addr add {victim}/32 dev eth0; ping -c 2 -W 1 -I {victim} {asked}");
     assert_eq!(exec(manager, "a", &claim), None);
-    assert_eq!(echoes(), before, "it was heard");
+    assert_eq!(echoes(), before, "a spoofed ping was delivered");
     let give_back = format!("ip addr del {victim}/32 dev eth0");
     exec(manager, "a", &give_back).unwrap();
     cluster.workers[0].end("-9");
     cluster.workers[0].restart_worker();
-    check(&cluster, "with an agent that has started anew");
+    check(&cluster, "after an agent restart");
     for (agent, (own, _, _)) in cluster.agents().into_iter().zip(&all) {
         agent.must(&["rm", "-f", own, &format!("{own}-shut")]);
     }
     cluster.managers[0].must(&["service", "rm", "web", "counter"]);
 }
 
-/// As an application does that calls its own public address, behind a proxy that is on its network and on another.
+/// Hairpin NAT: an application calls its own public address through a proxy that is on several
+/// networks.
 #[test]
-fn a_published_port_answers_clients_on_all_networks_of_its_container() {
+fn published_port_is_reachable_from_all_container_networks() {
     let _turn = turn();
     if skip() {
         return;
@@ -161,7 +162,7 @@ fn a_published_port_answers_clients_on_all_networks_of_its_container() {
         for node in [agent.host.address(), &six] {
             let ask = format!("timeout -s KILL 2 wget -qO- http://{node}:8080/hostname");
             until(
-                &format!("from {network} by {node}"),
+                &format!("from {network} via {node}"),
                 || exec(&agent, network, &ask),
                 Option::is_some,
             );

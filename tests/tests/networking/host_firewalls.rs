@@ -1,16 +1,16 @@
-//! Beside other firewalls: hosts with rules as Docker, ufw and firewalld make them.
+//! Tests coexistence with the firewall rules of Docker, ufw and firewalld.
 
 #![allow(clippy::unwrap_used)]
 
 use serde_json::Value;
 use shoal_tests::{Agent, Host, firewall, skip, turn, until};
 
-/// As Docker leaves it, with its chain for rules of the host's owner.
+/// Docker's rules, including the DOCKER-USER chain for operator rules.
 const DOCKER: &str = "*filter\n:INPUT ACCEPT [0:0]\n:FORWARD DROP [0:0]\n:OUTPUT ACCEPT [0:0]\n\
     :DOCKER - [0:0]\n:DOCKER-USER - [0:0]\n-A FORWARD -j DOCKER-USER\n-A FORWARD -o docker0 -j DOCKER\n\
     -A FORWARD -i docker0 -j ACCEPT\n-A DOCKER ! -i docker0 -o docker0 -j DROP\nCOMMIT\n";
 
-/// As ufw has it, with one open port; without what it lets through of ICMP.
+/// ufw's rules with one open port, omitting its ICMP rules.
 const UFW: &str = "*filter\n:INPUT DROP [0:0]\n:FORWARD DROP [0:0]\n:OUTPUT ACCEPT [0:0]\n\
     :ufw-before-input - [0:0]\n:ufw-not-local - [0:0]\n:ufw-user-input - [0:0]\n\
     :ufw-before-forward - [0:0]\n:ufw-user-forward - [0:0]\n:ufw-reject-forward - [0:0]\n\
@@ -24,7 +24,7 @@ const UFW: &str = "*filter\n:INPUT DROP [0:0]\n:FORWARD DROP [0:0]\n:OUTPUT ACCE
     -A ufw-before-forward -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT\n\
     -A ufw-before-forward -j ufw-user-forward\nCOMMIT\n";
 
-/// As firewalld has it, with a zone of which nobody is.
+/// firewalld's rules with an empty trusted zone.
 const FIREWALLD: &str = "table inet firewalld {
   chain filter_INPUT {
     type filter hook input priority filter + 10; policy accept;
@@ -49,24 +49,25 @@ const FIREWALLD: &str = "table inet firewalld {
 }
 ";
 
-/// What goes through.
+/// The kinds of traffic that pass the firewall.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Passing {
-    /// From outside to a published port.
+    /// From an external client to a published port.
     port: bool,
     loopback: bool,
-    /// From a container to a task's address, to its service's, and to the world.
+    /// From a container to a task's address. The next two fields cover the service VIP and an
+    /// external host.
     task: bool,
     service: bool,
     world: bool,
-    /// Its node answers it.
+    /// DNS queries from a container to its node.
     name: bool,
 }
 
 const ALL: Passing =
     Passing { port: true, loopback: true, task: true, service: true, world: true, name: true };
 
-/// A service with a published port, and a container that calls it.
+/// A service with a published port, and a client container.
 struct Site {
     agent: Agent,
     task: String,
@@ -79,7 +80,7 @@ fn run(host: &Host, program: &str, args: &[&str]) {
 }
 
 impl Site {
-    /// The other firewall's rules are there first.
+    /// Installs the other firewall's rules, then starts the agent and the workload.
     fn start(program: &str, rules: &str) -> Self {
         let mut agent = Agent::prepare();
         let file = agent.file("rules", rules);
@@ -147,7 +148,8 @@ impl Site {
         run(&self.agent.host, "iptables", args);
     }
 
-    /// With the last container and the agent all that is the engine's goes, and what is the host's stays.
+    /// Removes the workload and stops the agent, then asserts that only the host's own rules
+    /// remain.
     fn end(mut self, rules_of_the_host: usize) {
         self.agent.must(&["rm", "-f", "caller"]);
         self.agent.must(&["service", "rm", "web"]);
@@ -161,60 +163,60 @@ impl Site {
 }
 
 #[test]
-fn dockers_policy_is_no_hindrance_and_rules_of_the_hosts_owner_count() {
+fn works_with_docker_policy_and_honors_docker_user_rules() {
     let _turn = turn();
     if skip() {
         return;
     }
     let mut site = Site::start("iptables-restore", DOCKER);
-    site.until_passing("all passes", ALL);
+    site.until_passing("all traffic passes", ALL);
     if firewall().as_deref() != Some("iptables") {
         let closed =
             ["DOCKER-USER", "-i", "up0", "-m", "conntrack", "--ctstate", "NEW", "-j", "DROP"];
         site.iptables(&[&["-A"][..], &closed].concat());
-        site.until_passing("the owner has closed it", Passing { port: false, ..ALL });
+        site.until_passing("the DOCKER-USER rule blocks the port", Passing { port: false, ..ALL });
         site.iptables(&[&["-D"][..], &closed].concat());
     }
-    // Somebody makes the chain anew; also while no agent runs.
+    // The rules must recover from a flushed chain and from an agent restart.
     site.iptables(&["-F", "FORWARD"]);
-    site.until_passing("it is put right", ALL);
+    site.until_passing("the rules are restored", ALL);
     site.agent.end("-9");
     site.agent.restart();
-    site.until_passing("with an agent that has started anew", ALL);
+    site.until_passing("traffic passes after an agent restart", ALL);
     site.iptables(&["-P", "FORWARD", "ACCEPT"]);
     site.iptables(&["-P", "FORWARD", "DROP"]);
-    site.until_passing("the policy has changed twice", ALL);
+    site.until_passing("traffic passes after two policy changes", ALL);
     site.end(1);
 }
 
 #[test]
-fn ufws_policies_are_no_hindrance() {
+fn works_with_ufw_policies() {
     let _turn = turn();
     if skip() {
         return;
     }
     let site = Site::start("iptables-restore", UFW);
-    site.until_passing("all passes", ALL);
-    // The host's own ports are as its owner has them.
+    site.until_passing("all traffic passes", ALL);
+    // The host's own ports remain subject to ufw.
     let address = format!("http://{}:2377", site.agent.host.address());
     let curl = ["-sS", "-m", "1", &address];
     let output = site.agent.host.command_outside("curl").args(curl).output().unwrap();
-    assert_eq!(output.status.code(), Some(28), "nothing answers: {output:?}");
+    assert_eq!(output.status.code(), Some(28), "the connection should time out: {output:?}");
     site.end(13);
 }
 
 #[test]
-fn firewalld_lets_published_ports_pass_and_its_owner_is_told_how_the_rest_does() {
+fn firewalld_allows_published_ports_and_agent_logs_remedy() {
     let _turn = turn();
     if skip() {
         return;
     }
     let site = Site::start("nft", FIREWALLD);
-    site.until_passing("what has a service", Passing { task: false, world: false, ..ALL });
+    site.until_passing("only service and DNS traffic passes", Passing { task: false, world: false, ..ALL });
     if firewall().as_deref() != Some("iptables") {
         let told = |log: &String| log.contains("firewall-cmd --permanent --zone=trusted");
-        let log = until("its owner is told", || site.agent.log(), told);
-        // What comes of doing so.
+        let log = until("the agent logs the firewall-cmd hint", || site.agent.log(), told);
+        // Add the rules that following the hint would create.
         for device in log.split("--add-interface=").skip(1).take(2) {
             let device = device.split([' ', ';']).next().unwrap().replace('+', "*");
             for way in ["iifname", "oifname"] {
@@ -223,7 +225,7 @@ fn firewalld_lets_published_ports_pass_and_its_owner_is_told_how_the_rest_does()
                 run(&site.agent.host, "nft", &rule);
             }
         }
-        site.until_passing("all passes", ALL);
+        site.until_passing("all traffic passes", ALL);
     }
     site.end(0);
 }

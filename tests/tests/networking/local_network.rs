@@ -1,5 +1,5 @@
-//! Networks on one host: made and removed by command, single containers on them, and rules that somebody
-//! else takes away.
+//! Tests networking on one host: network commands, standalone containers, and recovery from
+//! external firewall changes.
 
 #![allow(clippy::unwrap_used)]
 
@@ -11,7 +11,7 @@ use serde_json::Value;
 use shoal_tests::{Agent, example, skip, turn, until};
 
 #[test]
-fn networks_are_made_looked_at_and_removed() {
+fn creates_inspects_and_removes_networks() {
     let _turn = turn();
     if skip() {
         return;
@@ -44,10 +44,10 @@ fn networks_are_made_looked_at_and_removed() {
             vec!["network", "create", "--subnet", "fd00:47::/64", "odd"],
             "has no effect without --ipv6",
         ),
-        (vec!["network", "create", "back"], "the network back exists"),
+        (vec!["network", "create", "back"], "network back already exists"),
         (vec!["network", "create", "--subnet", "10.44.0.0/16", "wide"], "overlaps network back"),
         (vec!["network", "create", "--subnet", "192.0.2.0/25", "outer"], "overlaps"),
-        (vec!["network", "create", "host"], "there is one of that name on every node"),
+        (vec!["network", "create", "host"], "the name is reserved for a predefined network"),
         (vec!["network", "create", "--subnet", "10.45", "odd"], "is not a subnet"),
         (vec!["network", "rm", "back"], "is used by db"),
         (vec!["network", "rm", "nothing"], "no such network"),
@@ -59,11 +59,11 @@ fn networks_are_made_looked_at_and_removed() {
     agent.must(&["network", "create", "spare"]);
     assert_eq!(agent.must(&["network", "prune", "-f"]), "Deleted Networks:\nspare\n\n");
     agent.must(&["service", "rm", "db"]);
-    until("it is free", || agent.ctl(&["network", "rm", "back"]).code, |code| *code == 0);
+    until("the network is unused", || agent.ctl(&["network", "rm", "back"]).code, |code| *code == 0);
 }
 
 #[test]
-fn single_containers_are_on_networks_and_come_and_go() {
+fn standalone_containers_connect_and_disconnect() {
     let _turn = turn();
     if skip() {
         return;
@@ -96,20 +96,20 @@ fn single_containers_are_on_networks_and_come_and_go() {
         network["address"].as_str().map(|text| text.split('/').next().unwrap().to_owned())
     };
     let a = address(&agent, "a", 0).unwrap();
-    assert_eq!(looks_up(&agent, "b", "first"), Some(a.clone()), "by its alias");
-    assert_eq!(looks_up(&agent, "b", "a"), Some(a.clone()), "by its name");
+    assert_eq!(looks_up(&agent, "b", "first"), Some(a.clone()), "lookup by alias");
+    assert_eq!(looks_up(&agent, "b", "a"), Some(a.clone()), "lookup by name");
     assert!(reaches(&agent, "b", &a));
-    assert_eq!(looks_up(&agent, "a", "db"), None, "of another network");
+    assert_eq!(looks_up(&agent, "a", "db"), None, "an alias on another network should not resolve");
     assert!(!reaches(&agent, "a", "10.44.0.9") && !reaches(&agent, "c", "10.44.0.9"));
     let links = agent.must(&["exec", "b", "ip", "addr", "show", "eth1"]);
     assert!(links.contains("02:42:00:00:00:09") && links.contains("10.44.0.9/24"), "{links}");
 
-    // While it runs.
+    // Connect and disconnect a running container.
     agent.must(&["network", "connect", "--alias", "see", "--ip", "10.44.0.44", "back", "c"]);
     assert!(reaches(&agent, "c", "10.44.0.9"));
     assert_eq!(looks_up(&agent, "b", "see").as_deref(), Some("10.44.0.44"));
     agent.must(&["network", "disconnect", "bridge", "c"]);
-    assert_eq!(looks_up(&agent, "c", "db").as_deref(), Some("10.44.0.9"), "asks another server");
+    assert_eq!(looks_up(&agent, "c", "db").as_deref(), Some("10.44.0.9"), "DNS should switch to the remaining network");
     assert!(agent.must(&["exec", "c", "ip", "route"]).contains("default via 10.44.0.1 dev eth1"));
     agent.must(&["network", "disconnect", "back", "c"]);
     assert!(!agent.must(&["exec", "c", "ip", "addr"]).contains("eth"));
@@ -118,22 +118,22 @@ fn single_containers_are_on_networks_and_come_and_go() {
 
     for (args, words) in [
         (vec!["network", "disconnect", "back", "c"], "container c is not on network back"),
-        (vec!["network", "connect", "app", "a"], "is on network app already"),
+        (vec!["network", "connect", "app", "a"], "is already connected to network app"),
         (vec!["network", "connect", "nothing", "a"], "no such network: nothing"),
-        (vec!["network", "connect", "services", "a"], "takes no single containers"),
+        (vec!["network", "connect", "services", "a"], "is not attachable by standalone containers"),
         (vec!["network", "connect", "--ip", "10.44.0.9", "back", "a"], "is held by container b"),
         (vec!["network", "connect", "--ip", "10.45.0.9", "back", "a"], "is not in network back"),
-        (vec!["network", "connect", "--mac-address", "1:2", "back", "a"], "no hardware address"),
+        (vec!["network", "connect", "--mac-address", "1:2", "back", "a"], "invalid MAC address"),
         (vec!["network", "rm", "back"], "is used by container b on node"),
         (vec!["create", "--network", "nothing", "busybox"], "no such network: nothing"),
-        (vec!["create", "--network", "host", "--network", "app", "busybox"], "exclude each other"),
+        (vec!["create", "--network", "host", "--network", "app", "busybox"], "are mutually exclusive"),
     ] {
         let refused = agent.ctl(&args);
         assert!(refused.code != 0 && refused.stderr.contains(words), "{args:?}: {refused:#?}");
     }
-    assert!(reaches(&agent, "b", &a), "what was refused has changed nothing");
+    assert!(reaches(&agent, "b", &a), "rejected commands should have no effect");
 
-    // Its address stays its own; its name is gone while it does not run.
+    // A stopped container keeps its address, but its name does not resolve.
     agent.must(&["stop", "-t", "0", "a"]);
     assert_eq!(looks_up(&agent, "b", "a"), None);
     agent.must(&["start", "a"]);
@@ -144,16 +144,17 @@ fn single_containers_are_on_networks_and_come_and_go() {
     agent.restart();
     assert!(reaches(&agent, "b", &a) && looks_up(&agent, "b", "renamed") == Some(a.clone()));
     agent.must(&["network", "connect", "back", "renamed"]);
-    assert!(reaches(&agent, "renamed", "10.44.0.9"), "an agent that has begun anew adds to it");
+    assert!(reaches(&agent, "renamed", "10.44.0.9"), "connect should work after an agent restart");
     agent.must(&["rm", "-f", "renamed", "b", "c"]);
     let prune = || agent.must(&["network", "prune", "-f"]);
-    until("nobody has an address", prune, |names| names.contains("back") || names.is_empty());
+    until("all addresses are released", prune, |names| names.contains("back") || names.is_empty());
     assert_eq!(agent.must(&["network", "ls", "-q"]), "");
 }
 
-/// It has it at all addresses, also those that are still to come, as a container on the host's network may.
+/// Another process, such as a host-network container, has bound the internal DNS port on the
+/// wildcard address.
 #[test]
-fn names_are_answered_on_a_network_whose_port_for_them_somebody_has() {
+fn dns_works_when_its_port_is_taken() {
     let _turn = turn();
     if skip() {
         return;
@@ -177,7 +178,7 @@ fn names_are_answered_on_a_network_whose_port_for_them_somebody_has() {
 }
 
 #[test]
-fn rules_that_somebody_takes_away_are_back_within_two_seconds() {
+fn deleted_firewall_rules_are_restored() {
     let _turn = turn();
     if skip() {
         return;
@@ -192,9 +193,10 @@ fn rules_that_somebody_takes_away_are_back_within_two_seconds() {
         let output = command.args(["-fsS", "-m", "0.3", &url]).output().unwrap();
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
-    // The proxy goes on without rules: the client's address is what only they keep.
+    // The proxy keeps serving without rules, so check the client address, which only the rules
+    // preserve.
     let by_rules = |answer: &String| answer.contains(r#""client":"192.0.2.2""#);
-    until("the rules are there", client, by_rules);
+    until("the rules are applied", client, by_rules);
     let table = agent.host.run("nft", &["list", "tables"]);
     let table = table.split_whitespace().nth(2).unwrap().to_owned();
     for harm in [
@@ -204,19 +206,19 @@ fn rules_that_somebody_takes_away_are_back_within_two_seconds() {
     ] {
         let _ = agent.host.run("nft", &harm);
         let harmed = Instant::now();
-        until("they are back", client, by_rules);
-        println!("{harm:?}: back after {:.1} s", harmed.elapsed().as_secs_f64());
+        until("the rules are restored", client, by_rules);
+        println!("{harm:?}: restored after {:.1} s", harmed.elapsed().as_secs_f64());
     }
-    // What others add to the host's rules is theirs.
+    // Tables created by other programs must be left alone.
     let _ = agent.host.run("nft", &["add", "table", "ip", "theirs"]);
     let _ = agent.host.run("nft", &["delete", "table", "ip", &table]);
-    until("they are back", client, by_rules);
+    until("the rules are restored", client, by_rules);
     assert!(agent.host.run("nft", &["list", "tables"]).contains("theirs"));
     agent.must(&["stack", "rm", "hello"]);
 }
 
 #[test]
-fn the_rules_of_one_firewall_stay_until_those_of_the_other_hold() {
+fn old_firewall_rules_stay_until_new_backend_applies() {
     let _turn = turn();
     if skip() || shoal_tests::firewall().is_some() {
         return;
@@ -232,8 +234,8 @@ fn the_rules_of_one_firewall_stay_until_those_of_the_other_hold() {
     assert!(tables(&agent).contains(&own));
     agent.set_flags(&["--firewall", "iptables"]);
     agent.restart();
-    until("they have gone", || tables(&agent), |tables| !tables.contains(&own));
-    // And back, where nft takes no rules.
+    until("the nftables rules are removed", || tables(&agent), |tables| !tables.contains(&own));
+    // Switch back, with an nft that rejects the rules.
     let has_iptables =
         |agent: &Agent| agent.host.run("iptables", &["-S", "FORWARD"]).contains("SHOAL");
     assert!(has_iptables(&agent));
@@ -248,16 +250,16 @@ fn the_rules_of_one_firewall_stay_until_those_of_the_other_hold() {
     agent.set_environment(&[("PATH", &format!("{}:{path}", programs.display()))]);
     agent.set_flags(&["--firewall", "nftables"]);
     agent.restart();
-    until("it has tried", || agent.log(), |log| log.contains("no room"));
+    until("the agent logs the nft failure", || agent.log(), |log| log.contains("no room"));
     assert!(has_iptables(&agent));
     fs::remove_file(programs.join("nft")).unwrap();
     agent.must(&["run", "--rm", "busybox", "true"]);
     assert!(!has_iptables(&agent) && tables(&agent).contains(&own));
 }
 
-/// Without its rules a container would reach all networks.
+/// Without firewall rules, a container could reach every network.
 #[test]
-fn nothing_starts_on_a_network_while_the_firewall_refuses_the_rules() {
+fn networked_containers_do_not_start_without_firewall_rules() {
     let _turn = turn();
     if skip() {
         return;
@@ -281,7 +283,7 @@ fn nothing_starts_on_a_network_while_the_firewall_refuses_the_rules() {
     agent.must(&["run", "-d", "--name", "old", "--network", "back", "busybox", "sleep", "1000"]);
     fs::write(&refusing, "").unwrap();
     let _ = agent.host.run("nft", &["flush", "ruleset"]);
-    until("the agent has seen it", || agent.log(), |log| log.contains("changed and stay so"));
+    until("the agent logs the failed restore", || agent.log(), |log| log.contains("cannot restore externally modified firewall rules"));
     let run = ["run", "--rm", "--network", "back", "busybox", "echo", "ran"];
     let context = agent.dir().join("context");
     fs::create_dir(&context).unwrap();
@@ -299,7 +301,8 @@ fn nothing_starts_on_a_network_while_the_firewall_refuses_the_rules() {
     assert_eq!(agent.must(&run), "ran\n");
 }
 
-/// A service on its node's network, one on none, and one with an address of its own and its host's name.
+/// Three services: host networking, no networking, and a static address with a hostname equal to
+/// the service name.
 const PLACES: &str = "services:
   near:
     image: busybox
@@ -325,7 +328,7 @@ networks:
 ";
 
 #[test]
-fn services_are_on_their_nodes_network_on_none_or_at_an_address_of_their_own() {
+fn services_support_host_none_and_static_address() {
     let _turn = turn();
     if skip() {
         return;
@@ -345,14 +348,14 @@ fn services_are_on_their_nodes_network_on_none_or_at_an_address_of_their_own() {
         let talk = "echo hello | busybox nc -w 1 192.0.2.1 9100";
         String::from_utf8(command.args(["sh", "-c", talk]).output().unwrap().stdout).unwrap()
     };
-    until("it listens on the node", ask, |answer| answer == "hello\n");
+    until("the service listens on the host", ask, |answer| answer == "hello\n");
     assert_eq!(exec("app_far.1", "ls /sys/class/net"), "lo");
     for version in ["1", "2"] {
         deploy(version);
         assert_eq!(exec("app_db.1", "echo $VERSION"), version);
         let links = exec("app_db.1", "ip addr show eth0");
         assert!(links.contains("10.44.0.9/24"), "{links}");
-        // The service's own address, and not the task's beside it.
+        // The name resolves only to the VIP, not to the task's address as well.
         let found = exec("app_db.1", "nslookup db | sed '1,/^Name/d' | grep -c Address");
         let vip = exec("app_db.1", "nslookup db | grep -c 'Address: 10.44.0.9'; true");
         assert_eq!((found.as_str(), vip.as_str()), ("1", "0"));
@@ -361,7 +364,7 @@ fn services_are_on_their_nodes_network_on_none_or_at_an_address_of_their_own() {
 }
 
 #[test]
-fn a_port_of_a_single_container_is_no_services() {
+fn service_cannot_take_port_of_standalone_container() {
     let _turn = turn();
     if skip() {
         return;
@@ -373,8 +376,8 @@ fn a_port_of_a_single_container_is_no_services() {
     let create = ["service", "create", "--name", "web", "-p", "8080:80", "--detach"];
     agent.must(&[&create[..], &serve("service")].concat());
     let why = || agent.must(&["service", "ps", "web", "--no-trunc"]);
-    until("it is refused", why, |text| text.contains("port 8080/tcp is already published by"));
-    // It has come first, also when it starts again.
+    until("the task is rejected", why, |text| text.contains("port 8080/tcp is already published by"));
+    // The container keeps the port across a restart.
     agent.must(&["restart", "-t", "0", "own"]);
     let outside = agent.host.command_outside("busybox");
     for mut command in [outside, agent.host.command("busybox")] {
@@ -382,8 +385,8 @@ fn a_port_of_a_single_container_is_no_services() {
         command.stdin(std::process::Stdio::null());
         let command = std::cell::RefCell::new(command);
         let ask = || String::from_utf8(command.borrow_mut().output().unwrap().stdout).unwrap();
-        // Its program may not listen yet.
-        let answer = until("somebody answers", ask, |answer| !answer.is_empty());
+        // The container's server may not be listening yet.
+        let answer = until("the port responds", ask, |answer| !answer.is_empty());
         assert_eq!(answer, "own\n");
     }
     agent.must(&["service", "rm", "web"]);
@@ -391,7 +394,7 @@ fn a_port_of_a_single_container_is_no_services() {
 }
 
 #[test]
-fn a_port_is_free_as_soon_as_its_stack_is_said_to_be_gone() {
+fn port_is_free_when_stack_rm_returns() {
     let _turn = turn();
     if skip() {
         return;
@@ -409,7 +412,7 @@ fn a_port_is_free_as_soon_as_its_stack_is_said_to_be_gone() {
 }
 
 #[test]
-fn an_internal_network_has_nothing_of_its_node_but_names() {
+fn internal_network_cannot_reach_host_services() {
     let _turn = turn();
     if skip() {
         return;
@@ -449,7 +452,7 @@ fn an_internal_network_has_nothing_of_its_node_but_names() {
     assert_eq!(reached("shut"), [false; 3]);
     for network in ["open", "shut"] {
         agent.must(&["exec", network, "nslookup", network]);
-        // Whoever is asked for names of the world would be a way out.
+        // Forwarding external DNS queries would give an internal network a way to exfiltrate data.
         let asked = agent.ctl(&["exec", network, "nslookup", "www.example"]).stdout;
         assert_eq!(asked.contains("NXDOMAIN"), network == "shut", "{network}: {asked}");
         agent.must(&["exec", network, "ping", "-c", "1", "-W", "2", &gateways(network)[0]]);
@@ -458,7 +461,7 @@ fn an_internal_network_has_nothing_of_its_node_but_names() {
 }
 
 #[test]
-fn clients_stay_with_an_endpoint_and_move_when_it_goes() {
+fn clients_stick_to_endpoint_until_it_is_removed() {
     let _turn = turn();
     if skip() {
         return;
@@ -503,21 +506,21 @@ fn clients_stay_with_an_endpoint_and_move_when_it_goes() {
     }
     let ask = |client: &str, command: &str| {
         let answer = || agent.ctl(&["exec", client, "sh", "-c", command]).stdout.trim().to_owned();
-        until("it answers", answer, |answer| !answer.is_empty())
+        until("the service responds", answer, |answer| !answer.is_empty())
     };
-    // One client, one task; of six not all the same.
+    // Each client sticks to one task, but six clients spread over several tasks.
     let mut seen = std::collections::BTreeSet::new();
     let request = "printf 'GET /name HTTP/1.0\\r\\n\\r\\n'";
     let call = format!("{request} | timeout 2 nc {tcp} 80 | tail -n 1");
     for client in ["c1", "c2", "c3", "c4", "c5", "c6"] {
         let first = ask(client, &call);
         for _ in 0..5 {
-            assert_eq!(ask(client, &call), first, "{client} stays");
+            assert_eq!(ask(client, &call), first, "{client} should stick to its task");
         }
         seen.insert(first);
     }
-    assert!(seen.len() > 1, "all went to {seen:?}");
-    // A flow of datagrams stays with its task, and moves at once when that goes.
+    assert!(seen.len() > 1, "all clients reached {seen:?}");
+    // A UDP flow sticks to its task and moves as soon as that task is removed.
     let to = format!("{udp}:9000");
     let flow = |port: u16| {
         let asked = agent.ctl(&["exec", "asker", "/hello", "datagram", &to, &port.to_string()]);
@@ -525,25 +528,26 @@ fn clients_stay_with_an_endpoint_and_move_when_it_goes() {
     };
     let port = (5000..5012).find(|port| flow(*port) == "3").unwrap();
     for _ in 0..3 {
-        assert_eq!(flow(port), "3", "a flow stays");
+        assert_eq!(flow(port), "3", "the flow should stick to its task");
     }
     agent.must(&["service", "scale", "udp=2"]);
-    let moved = until("it is answered", || flow(port), |answer| !answer.is_empty());
-    assert!(["1", "2"].contains(&moved.as_str()), "after it has gone: {moved:?}");
+    let moved = until("the flow gets a response", || flow(port), |answer| !answer.is_empty());
+    assert!(["1", "2"].contains(&moved.as_str()), "after the task was removed: {moved:?}");
     agent.must(&["rm", "-f", "asker"]);
     agent.must(&["rm", "-f", "c1", "c2", "c3", "c4", "c5", "c6"]);
     agent.must(&["service", "rm", "tcp", "udp"]);
 }
 
 #[test]
-fn a_port_with_the_proxy_protocol_begins_with_who_calls() {
+fn proxy_protocol_header_carries_client_address() {
     let _turn = turn();
     if skip() {
         return;
     }
     let agent = Agent::start();
     agent.import_busybox();
-    // It ends its side only when it has read all: the client leaves then, whether it has sent anything or not.
+    // The server closes only after reading everything, because the client exits on EOF even if it
+    // has not sent its data.
     let program =
         "exec nc -ll -p 9000 -e sh -c 'head -c 30 | od -An -v -tx1 -w30 >/proc/1/fd/1; :'";
     let port = "published=8443,target=9000,proxy-protocol=true";
@@ -558,19 +562,20 @@ fn a_port_with_the_proxy_protocol_begins_with_who_calls() {
         let _ = command.args(["sh", "-c", &talk]).output().unwrap();
         agent.must(&["service", "logs", "--raw", "web"])
     };
-    // The signature, version 2 and PROXY, TCP over IPv4, twelve bytes: client, node, their ports; "hi".
+    // Signature, version 2 with PROXY, TCP over IPv4, length 12. The addresses, the ports and "hi"
+    // follow.
     let header = "0d 0a 0d 0a 00 0d 0a 51 55 49 54 0a 21 11 00 0c";
     let outside = format!("{header} c0 00 02 02 c0 00 02 01");
     let from_outside = || call(true, "192.0.2.1");
-    until("the client outside is told", from_outside, |log| log.contains(&outside));
+    until("the header contains the external client's address", from_outside, |log| log.contains(&outside));
     let own = format!("{header} 7f 00 00 01 7f 00 00 01");
-    let log = until("the node too", || call(false, "127.0.0.1"), |log| log.contains(&own));
+    let log = until("the header contains the loopback address", || call(false, "127.0.0.1"), |log| log.contains(&own));
     assert!(log.lines().all(|line| line.contains("20 fb 68 69")), "port 8443, then hi: {log}");
     agent.must(&["service", "rm", "web"]);
 }
 
 #[test]
-fn who_is_on_a_network_that_goes_with_its_stack_goes_on_with_its_others() {
+fn container_falls_back_to_other_network_after_stack_rm() {
     let _turn = turn();
     if skip() {
         return;
@@ -595,13 +600,13 @@ fn who_is_on_a_network_that_goes_with_its_stack_goes_on_with_its_others() {
     agent.must(&["stack", "rm", "app"]);
     let routes = || agent.must(&["exec", "one", "ip", "route"]);
     let is_by_bridge = |routes: &String| routes.starts_with("default") && !routes.contains("eth0");
-    until("its way out is by the other", routes, is_by_bridge);
+    until("the default route uses the remaining network", routes, is_by_bridge);
     let finds = || agent.ctl(&["exec", "one", "nslookup", "-type=a", "one."]).code;
-    until("names are answered there", finds, |code| *code == 0);
+    until("DNS works on the remaining network", finds, |code| *code == 0);
 }
 
 #[test]
-fn a_node_whose_firewall_is_slow_is_not_lost() {
+fn slow_firewall_does_not_mark_node_down() {
     let _turn = turn();
     if skip() {
         return;

@@ -1,5 +1,5 @@
-//! Five nodes: containers on all pairs reach each other by ICMP, TCP and UDP, while one of the links is cut
-//! and mended.
+//! Tests ICMP, TCP and UDP connectivity between containers on every pair of five nodes, while one
+//! node is disconnected and reconnected.
 
 #![allow(clippy::unwrap_used)]
 
@@ -9,15 +9,15 @@ use std::thread;
 use shoal_tests::connectivity::{body, running};
 use shoal_tests::{Agent, Managers, skip, turn, until};
 
-/// What is sent while a link is cut: for about five seconds.
+/// Script that sends data for about five seconds, spanning the disconnection.
 const SLOWLY: &str = "i=0; while [ $i -lt 50 ]; do seq 1 10000; i=$((i+1)); sleep 0.1; done";
-/// The same at once.
+/// Script that produces the same data as [`SLOWLY`] without delays.
 const AT_ONCE: &str = "i=0; while [ $i -lt 50 ]; do seq 1 10000; i=$((i+1)); done";
 
-/// A node's name with its tasks' names and addresses.
+/// Task name and address, by node name.
 type Tasks = BTreeMap<String, (String, String)>;
 
-/// A service on each node, and what its tasks run.
+/// Creates a global service with the given image and command.
 fn everywhere(agent: &Agent, name: &str, image_and_command: &[&str]) {
     let create = ["service", "create", "--mode", "global", "--network", "fabric", "--name", name];
     let quick = ["--stop-grace-period", "0s", "--update-monitor", "0s"];
@@ -35,7 +35,7 @@ impl Fabric {
         let cluster = Managers::start(1, 4);
         cluster.agents().into_iter().for_each(Agent::import_hello);
         let manager = &cluster.managers[0];
-        // A link that is cut for some seconds is not to have tasks moved.
+        // Keep the brief disconnection from rescheduling tasks.
         manager.must(&["cluster", "update", "--node-down-after", "5m"]);
         manager.must(&["network", "create", "fabric"]);
         let serve = format!(
@@ -49,7 +49,7 @@ impl Fabric {
         Self { cluster, web, echo }
     }
 
-    /// The nodes, by their names.
+    /// Returns the name and agent of each node.
     fn nodes(&self) -> impl Iterator<Item = (&'static str, &Agent)> {
         ["m1", "w1", "w2", "w3", "w4"].into_iter().zip(self.cluster.agents())
     }
@@ -59,12 +59,12 @@ impl Fabric {
         agent.ctl(&[&["exec", task][..], command].concat()).stdout.trim().to_owned()
     }
 
-    /// Names of nodes, from one to another with what does not get there.
+    /// Returns a description of each node pair and protocol that lacks connectivity.
     fn unreached(&self, nodes: &[&str]) -> Vec<String> {
         let mut unreached = Vec::new();
         for from in nodes {
             let (own, _) = &self.web[*from];
-            // All in one: a process takes longer than what it asks.
+            // Use a single script, because starting an exec takes longer than a probe.
             let mut script = "sum=$(md5sum < /www/large)\n".to_owned();
             for to in nodes {
                 let (_, address) = &self.web[*to];
@@ -91,18 +91,19 @@ impl Fabric {
 }
 
 #[test]
-fn all_pairs_of_five_nodes_reach_each_other_while_a_link_is_cut_and_mended() {
+fn five_node_overlay_survives_link_failure() {
     let _turn = turn();
     if skip() {
         return;
     }
     let fabric = Fabric::start();
     let all = ["m1", "w1", "w2", "w3", "w4"];
-    until("all programs are up", || fabric.unreached(&all), Vec::is_empty);
+    until("all servers are reachable", || fabric.unreached(&all), Vec::is_empty);
 
     let (own, cut_off) = (&fabric.web["w1"].0, &fabric.web["w4"].1);
     let expected = fabric.exec("w1", own, &["sh", "-c", &format!("{{ {AT_ONCE}; }} | md5sum")]);
-    // The cut lasts as long as the others take, and TCP may wait as long again before it tries (RFC 6298, section 5.5).
+    // The outage lasts until the other checks finish, and TCP backoff may double that (RFC 6298,
+    // section 5.5).
     let receive = format!("timeout 240 nc {cut_off} 9001 < /dev/null | md5sum");
     thread::scope(|scope| {
         let received = scope.spawn(|| fabric.exec("w1", own, &["sh", "-c", &receive]));
@@ -110,13 +111,13 @@ fn all_pairs_of_five_nodes_reach_each_other_while_a_link_is_cut_and_mended() {
         let reached = |said: &String| said.contains(" 0% packet loss");
         until("before", ping, reached);
         fabric.cluster.switch.plug(5, false);
-        until("it is cut", ping, |said| !reached(said));
-        assert_eq!(fabric.unreached(&all[..4]), Vec::<String>::new(), "the others");
+        until("the node is disconnected", ping, |said| !reached(said));
+        assert_eq!(fabric.unreached(&all[..4]), Vec::<String>::new(), "the other nodes should stay connected");
         fabric.cluster.switch.plug(5, true);
-        until("it is mended", ping, reached);
-        assert_eq!(received.join().unwrap(), expected, "what was under way is complete");
+        until("the node is reconnected", ping, reached);
+        assert_eq!(received.join().unwrap(), expected, "the in-flight transfer should complete");
     });
-    until("all is as before", || fabric.unreached(&all), Vec::is_empty);
+    until("full connectivity is restored", || fabric.unreached(&all), Vec::is_empty);
     let manager = &fabric.cluster.managers[0];
     manager.must(&["service", "rm", "web", "echo"]);
 }

@@ -1,5 +1,5 @@
-//! What serves packets in user space: names of containers, and published ports on loopback. It goes on without
-//! its agent.
+//! Tests for the userspace proxy, which serves container DNS and published ports on loopback and
+//! keeps running without its agent.
 
 #![allow(clippy::unwrap_used)]
 
@@ -33,14 +33,15 @@ fn deploy_hello(agent: &Agent) {
 }
 
 #[test]
-fn no_request_is_lost_while_agents_stop_crash_and_are_upgraded() {
+fn no_requests_lost_on_agent_stop_crash_or_upgrade() {
     let _turn = turn();
     if skip() {
         return;
     }
     let mut agent = Agent::start();
     deploy_hello(&agent);
-    // By loopback to a container, which looks up the counter's name and connects to it for each request.
+    // Each request uses both loopback forwarding and DNS, because the container resolves the
+    // counter every time.
     let client = Client::start(&agent.host, "127.0.0.1:8080/whoami", Manner::Anew);
     let mut before = agent.proxies();
     assert_eq!(before.len(), 1, "{}", agent.log());
@@ -53,11 +54,11 @@ fn no_request_is_lost_while_agents_stop_crash_and_are_upgraded() {
             sleep(Duration::from_millis(500));
             agent.restart();
             let is_next = |now: &Vec<u32>| now.len() == 1 && (*now != before) == is_upgraded;
-            before = until("one serves", || agent.proxies(), is_next);
+            before = until("exactly one proxy of the expected version is running", || agent.proxies(), is_next);
         }
     }
     let seen = client.stop();
-    // On a busy machine there are fewer than it could make.
+    // The threshold is low to tolerate a busy machine.
     assert!(seen.requests > 30, "{seen:?}");
     let unknown: Vec<&String> = seen.answers.iter().filter(|one| one.contains("null")).collect();
     assert!(unknown.is_empty(), "the counter was not found: {unknown:?}");
@@ -70,19 +71,19 @@ fn no_request_is_lost_while_agents_stop_crash_and_are_upgraded() {
         assert!(status.contains(right), "{right}: {status}");
     }
 
-    // What only a crash of its own can cost is what it carries just then.
+    // A proxy crash loses only the connections in flight.
     kill(&before);
-    until("another one serves", || agent.host.get_from_loopback(8080, "/health"), Option::is_some);
+    until("a new proxy is serving", || agent.host.get_from_loopback(8080, "/health"), Option::is_some);
     let after = agent.proxies();
     assert_ne!(after, before);
-    // Whoever knew its number could use up what the kernel counts for that.
+    // An attacker who could predict the proxy's UID could exhaust its per-user kernel limits.
     let users = [status, status_of(after[0])].map(|status| user_in(&status));
     assert!(users[0] != users[1] && users.iter().all(|user| *user > 65_536), "{users:?}");
     agent.must(&["stack", "rm", "hello"]);
 }
 
 #[test]
-fn it_ends_with_the_last_container_when_no_agent_comes() {
+fn orphaned_proxy_exits_with_last_container() {
     let _turn = turn();
     if skip() {
         return;
@@ -91,20 +92,20 @@ fn it_ends_with_the_last_container_when_no_agent_comes() {
     deploy_hello(&agent);
     agent.end("-9");
     let proxies = agent.proxies();
-    // Longer than it waits for an agent.
+    // Longer than the proxy waits for an agent to reconnect.
     sleep(Duration::from_secs(11));
-    assert_eq!(agent.proxies(), proxies, "containers need it");
+    assert_eq!(agent.proxies(), proxies, "the proxy should keep running while containers exist");
     assert!(agent.host.get_from_loopback(8080, "/whoami").is_some());
     kill(&processes(&["shoal-shim", agent.dir().to_str().unwrap()]));
-    until("it ends by itself", || agent.proxies(), Vec::is_empty);
+    until("the proxy exits", || agent.proxies(), Vec::is_empty);
     agent.restart();
     let answers = || agent.host.get_from_loopback(8080, "/whoami");
-    until("the next agent brings all back", answers, Option::is_some);
+    until("the restarted agent restores the service", answers, Option::is_some);
     agent.must(&["stack", "rm", "hello"]);
 }
 
 #[test]
-fn a_port_at_the_addresses_of_one_family_is_closed_at_the_others() {
+fn ipv4_only_port_is_closed_on_ipv6() {
     let _turn = turn();
     if skip() {
         return;
@@ -120,7 +121,7 @@ fn a_port_at_the_addresses_of_one_family_is_closed_at_the_others() {
         String::from_utf8(answer.stdout).unwrap()
     };
     for (port, by_ipv6) in [("8090", ""), ("8091", "here\n")] {
-        until("it is served", || ask("127.0.0.1", port), |answer| answer == "here\n");
+        until("the port responds", || ask("127.0.0.1", port), |answer| answer == "here\n");
         assert_eq!(ask("::1", port), by_ipv6, "port {port}");
     }
     agent.must(&["rm", "-f", "web"]);

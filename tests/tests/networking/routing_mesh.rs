@@ -1,5 +1,5 @@
-//! The network across hosts: containers on all pairs of nodes, published ports on every node with the
-//! client's address, links that are cut, agents that start anew.
+//! Tests multi-host networking: overlay connectivity, published ports that preserve the client
+//! address on every node, link failures and agent restarts.
 
 #![allow(clippy::unwrap_used)]
 
@@ -31,7 +31,7 @@ fn containers_reach_each_other_on_all_pairs_of_nodes() {
         let own = &tasks["m1"].0;
         let command = fetch(address, "/large");
         let size = || agent.ctl(&["exec", own, "sh", "-c", &command]).stdout;
-        until("its program is up", size, |size| size.trim() == "3000000");
+        until("the task's server is up", size, |size| size.trim() == "3000000");
     }
     let check = |cluster: &Managers, what: &str| {
         for (agent, name) in cluster.agents().into_iter().zip(["m1", "w1", "w2"]) {
@@ -45,44 +45,44 @@ fn containers_reach_each_other_on_all_pairs_of_nodes() {
                 let size = exec(&fetch(address, "/large"));
                 assert_eq!(size.stdout.trim(), "3000000", "{what}: {own} reads from {other}");
             }
-            // By the service's address all of them in turn.
+            // The VIP balances round-robin across all tasks.
             let one = request(&vip, "/name");
             let names =
                 format!("for i in 1 2 3 4 5 6; do {one} | tail -n 1; done | sort -u | wc -l");
             let names = agent.must(&["exec", own, "sh", "-c", &names]);
-            assert_eq!(names.trim(), "3", "{what}: {own} finds all by name");
+            assert_eq!(names.trim(), "3", "{what}: {own} should reach all tasks through the VIP");
         }
     };
-    check(&cluster, "at first");
-    // A link that is cut and mended.
+    check(&cluster, "initially");
+    // Disconnect a node and reconnect it.
     cluster.switch.plug(2, false);
     let own = &tasks["m1"].0;
     let ping = |address: &str| {
         let command = format!("ping -c 1 -W 1 {address}");
         cluster.managers[0].ctl(&["exec", own, "sh", "-c", &command]).code
     };
-    assert_ne!(ping(&tasks["w1"].1), 0, "it is cut off");
-    assert_eq!(ping(&tasks["w2"].1), 0, "the others are not");
+    assert_ne!(ping(&tasks["w1"].1), 0, "the disconnected node should be unreachable");
+    assert_eq!(ping(&tasks["w2"].1), 0, "other nodes should stay reachable");
     cluster.switch.plug(2, true);
-    until("it is back", || ping(&tasks["w1"].1), |code| *code == 0);
-    until("all is whole", || running(&cluster, "net_all").len(), |count| *count == 3);
-    // Somebody takes the device away.
+    until("the node is reachable again", || ping(&tasks["w1"].1), |code| *code == 0);
+    until("all tasks are running", || running(&cluster, "net_all").len(), |count| *count == 3);
+    // Delete the VXLAN device externally.
     for device in cluster.managers[0].host.run("ip", &["-br", "link"]).lines() {
         if let Some(name) = device.split_whitespace().next().filter(|name| name.contains("vx-")) {
             let _ = cluster.managers[0].host.run("ip", &["link", "delete", name]);
         }
     }
-    until("it is there again", || ping(&tasks["w2"].1), |code| *code == 0);
-    // Agents that are killed and start anew.
+    until("the VXLAN device is recreated", || ping(&tasks["w2"].1), |code| *code == 0);
+    // Kill and restart an agent.
     cluster.workers[1].end("-9");
-    assert_eq!(ping(&tasks["w2"].1), 0, "traffic goes on without an agent");
+    assert_eq!(ping(&tasks["w2"].1), 0, "traffic should continue while the agent is down");
     cluster.workers[1].restart_worker();
-    check(&cluster, "with an agent that has started anew");
+    check(&cluster, "after an agent restart");
     cluster.managers[0].must(&["stack", "rm", "net"]);
 }
 
 #[test]
-fn a_published_port_is_on_every_node_and_shows_who_calls() {
+fn published_port_preserves_client_address_on_every_node() {
     let _turn = turn();
     if skip() {
         return;
@@ -105,21 +105,22 @@ fn a_published_port_is_on_every_node_and_shows_who_calls() {
         let url = format!("http://{address}:8080/whoami");
         let answer = until("the port is open", || get(&client, &url), Option::is_some).unwrap();
         let expected = format!(r#""client":"{}""#, client.address());
-        assert!(answer.contains(&expected), "by {address}: {answer}");
-        assert!(!answer.contains(r#""count":null"#), "the counter is on another node: {answer}");
+        assert!(answer.contains(&expected), "via {address}: {answer}");
+        assert!(!answer.contains(r#""count":null"#), "the counter on another node should be reachable: {answer}");
         assert!(get(&agent.host, &url).is_some(), "from the node {address} itself");
         let loopback = get(&agent.host, "http://127.0.0.1:8080/whoami");
-        assert!(loopback.is_some(), "by the loopback of {address}");
+        assert!(loopback.is_some(), "via loopback on {address}");
         for other in cluster.agents() {
-            assert!(get(&other.host, &url).is_some(), "from {} by {address}", other.host.address());
+            assert!(get(&other.host, &url).is_some(), "from {} via {address}", other.host.address());
         }
     }
     agent.must(&["stack", "rm", "web"]);
 }
 
-/// Nodes know the networks of all published services, but of others' tasks there only what they can reach.
+/// Every node knows the networks of all published services, but only those remote tasks on them
+/// that it can reach.
 #[test]
-fn a_task_reaches_its_own_nodes_ports_wherever_they_lead() {
+fn task_reaches_remote_service_through_local_published_port() {
     let _turn = turn();
     if skip() {
         return;
@@ -140,14 +141,14 @@ fn a_task_reaches_its_own_nodes_ports_wherever_they_lead() {
     serve("caller", "back", "m1", &[]);
     let call = format!("echo hello | timeout 2 nc {} 8080", agent.host.address());
     let answer = || agent.ctl(&["exec", "caller.1", "sh", "-c", &call]).stdout;
-    until("it is answered", answer, |answer| answer == "hello\n");
+    until("the service responds", answer, |answer| answer == "hello\n");
     agent.must(&["service", "rm", "web", "beside", "caller"]);
     networks.iter().for_each(|name| {
-        until("it is unused", || agent.ctl(&["network", "rm", name]).code, |code| *code == 0);
+        until("the network is unused", || agent.ctl(&["network", "rm", name]).code, |code| *code == 0);
     });
 }
 
-/// A client with an open connection, from a port of its own choice, that hears what it says.
+/// An echo client that keeps a connection open from a chosen source port.
 struct Caller {
     process: Child,
     answers: BufReader<ChildStdout>,
@@ -179,7 +180,7 @@ impl Drop for Caller {
 }
 
 #[test]
-fn a_client_may_use_one_port_of_its_own_by_two_nodes() {
+fn client_can_reuse_source_port_across_nodes() {
     let _turn = turn();
     if skip() {
         return;
@@ -198,7 +199,7 @@ fn a_client_may_use_one_port_of_its_own_by_two_nodes() {
         let answer = || Caller::start(&client, 0, node).say("hello");
         until("the port is open", answer, |answer| answer == "hello");
     }
-    // What comes back for one would look like what comes back for another.
+    // With the same source port, the task's replies on these connections could be confused.
     let mut callers: Vec<Caller> =
         nodes.iter().map(|to| Caller::start(&client, 40_000, to)).collect();
     for _ in 0..3 {
@@ -211,7 +212,7 @@ fn a_client_may_use_one_port_of_its_own_by_two_nodes() {
 }
 
 #[test]
-fn single_containers_reach_each_other_and_services_across_hosts() {
+fn standalone_containers_reach_each_other_and_services_across_hosts() {
     let _turn = turn();
     if skip() {
         return;
@@ -238,35 +239,35 @@ fn single_containers_reach_each_other_and_services_across_hosts() {
         for (agent, own) in cluster.agents().into_iter().zip(["m1", "w1", "w2"]) {
             for other in ["m1", "w1", "w2", "web"] {
                 let look = || addresses(agent, own, other);
-                let found = until("the name is there", look, |found| found.len() == 1);
+                let found = until("the name resolves", look, |found| found.len() == 1);
                 if other != "web" {
                     let ping = agent.ctl(&["exec", own, "ping", "-c", "1", "-W", "2", &found[0]]);
                     assert_eq!(ping.code, 0, "{what}: {own} pings {other}");
                 }
             }
             let all = || addresses(agent, own, "all").len();
-            until("the alias is everybody's", all, |count| *count == 3);
+            until("the alias resolves to all containers", all, |count| *count == 3);
         }
     };
-    check(&cluster, "at first");
+    check(&cluster, "initially");
     cluster.workers[0].end("-9");
     cluster.workers[0].restart_worker();
-    check(&cluster, "with an agent that has started anew");
-    // One that stops is no answer any more, on no node.
+    check(&cluster, "after an agent restart");
+    // A stopped container is removed from DNS on all nodes.
     cluster.workers[1].must(&["stop", "-t", "0", "w2"]);
     let gone = || addresses(&cluster.managers[0], "m1", "w2").len();
-    until("its name is gone", gone, |count| *count == 0);
+    until("the name no longer resolves", gone, |count| *count == 0);
     cluster.workers[1].must(&["start", "w2"]);
-    check(&cluster, "after it has started again");
-    // Removed while its node is cut off: the address is free once it is back.
+    check(&cluster, "after a container restart");
+    // The address of a container removed during a partition is released when its node reconnects.
     cluster.switch.plug(3, false);
     cluster.workers[1].must(&["rm", "-f", "w2"]);
     let refused = cluster.workers[1].ctl(&["create", "--network", "app", "busybox"]);
-    assert!(refused.stderr.contains("the managers give no place"), "{refused:#?}");
+    assert!(refused.stderr.contains("cannot allocate an IP address"), "{refused:#?}");
     cluster.switch.plug(3, true);
     let manager = &cluster.managers[0];
     let held = || manager.must(&["network", "inspect", "--format", "api", "app"]);
-    until("its address is free", held, |text| !text.contains("container w2"));
+    until("the address is released", held, |text| !text.contains("container w2"));
     manager.must(&["service", "rm", "web"]);
     for (agent, name) in cluster.agents().into_iter().zip(["m1", "w1"]) {
         agent.must(&["rm", "-f", name]);
@@ -275,20 +276,19 @@ fn single_containers_reach_each_other_and_services_across_hosts() {
     until("the network is unused", remove, |code| *code == 0);
 }
 
-/// What a node gets wrapped as from another node it takes for that node's: neither a container nor a program of
-/// somebody with a login may send such packets.
+/// Nodes trust VXLAN packets from their peers, so neither containers nor local users may send them.
 #[test]
-fn only_nodes_wrap_packets_for_each_other() {
+fn only_nodes_can_send_vxlan_packets() {
     let _turn = turn();
     if skip() {
         return;
     }
     let cluster = Managers::start(1, 2);
     let (here, there) = (&cluster.managers[0], &cluster.workers[0]);
-    // It has no container, and the others believe it all the same.
+    // This node has no containers, but its peers still trust it.
     let bare = &cluster.workers[1].host;
     let guard = || bare.run("sh", &["-c", "nft list ruleset; iptables-save -t raw"]);
-    until("it is guarded", guard, |rules| rules.contains("2377"));
+    until("the overlay port is filtered", guard, |rules| rules.contains("2377"));
     let attacker = for_containers("attacker");
     let volume = format!("{}:/attacker:ro", attacker.display());
     for network in ["own", "other"] {
@@ -305,7 +305,7 @@ fn only_nodes_wrap_packets_for_each_other() {
         serde_json::from_str(&there.must(&["inspect", "--format", "api", "victim"])).unwrap();
     let address = shown[0]["networks"][0]["address"].as_str().unwrap();
     let address = address.split('/').next().unwrap().to_owned();
-    // Datagrams for a port where nobody listens.
+    // Counts the datagrams that the victim has received on closed ports.
     let came = || {
         let counted = there.must(&["exec", "victim", "cat", "/proc/net/snmp"]);
         let mut lines = counted.lines().filter_map(|line| line.strip_prefix("Udp: "));
@@ -319,20 +319,21 @@ fn only_nodes_wrap_packets_for_each_other() {
     here.must(&["exec", "-u", "1000", "friend", "/attacker", "wrapped", node, &address]);
     let login = ["--reuid", "1000", "--regid", "1000", "--clear-groups"];
     let program = attacker.to_string_lossy();
-    // To a login it is as if the packet were lost.
+    // A local user's packet is silently dropped.
     for host in [&here.host, bare] {
         let mut command = host.command("setpriv");
         command.args(login).args([&program, "wrapped", node, &address]);
         let _ = command.output().unwrap();
     }
-    // What comes the right way comes behind them; programs of the node itself reach containers too.
+    // Legitimate datagrams, from a container and from the node, are sent last and so arrive after
+    // any forged packet.
     here.must(&["exec", "friend", "/attacker", "datagram", &address]);
-    until("the right one is there", came, |count| *count >= 1);
+    until("the container's datagram arrives", came, |count| *count >= 1);
     let _ = here.host.run(&program, &["datagram", &address]);
-    until("the node's own is there", came, |count| *count >= 2);
-    assert_eq!(came(), 2, "only these");
+    until("the node's datagram arrives", came, |count| *count >= 2);
+    assert_eq!(came(), 2, "only the legitimate datagrams should arrive");
 
-    // Who has a node reaches nothing else by another: here, a host beside it.
+    // A compromised node must not be able to route through a peer to an external host.
     let beside = cluster.switch.host(9);
     let device = there.host.run("sh", &["-c", "ip -br link | grep -o '^shoalvx-[^ ]*'"]);
     let (to, by) = (beside.address(), here.host.address());
@@ -344,7 +345,7 @@ fn only_nodes_wrap_packets_for_each_other() {
     let before = echoes();
     let _ = there.ctl(&["exec", "victim", "ping", "-c", "2", "-W", "1", to]);
     assert_eq!(echoes(), before);
-    // Nor does he come to its host that way, past the firewall of its link.
+    // Nor may it use the overlay to reach the peer's host and bypass the firewall on its uplink.
     let closed = || here.host.run("awk", &["$1 == \"Udp:\" { print $3 }", "/proc/net/snmp"]);
     let before = closed();
     let from_there = format!("ip route add {by} via {by} dev {} onlink table 7", device.trim());
@@ -356,7 +357,7 @@ fn only_nodes_wrap_packets_for_each_other() {
     assert_eq!(closed(), before);
 }
 
-/// How many of eight requests, one after the other, come to nothing, and the slowest curl's code among them.
+/// Sends eight sequential requests. Returns the number that failed and the highest curl exit code.
 fn unanswered(client: &Host, node: &Host, port: u16) -> (usize, i32) {
     let url = format!("http://{}:{port}/", node.address());
     let codes = (0..8).map(|_| {
@@ -369,7 +370,7 @@ fn unanswered(client: &Host, node: &Host, port: u16) -> (usize, i32) {
 }
 
 #[test]
-fn clients_are_led_to_no_host_that_is_gone_when_nobody_leads() {
+fn load_balancer_skips_dead_node_without_leader() {
     let _turn = turn();
     if skip() {
         return;
@@ -385,20 +386,20 @@ fn clients_are_led_to_no_host_that_is_gone_when_nobody_leads() {
     serve("both", "8080:80", "node.hostname!=m1", "2");
     serve("alone", "8081:80", "node.hostname==m2", "1");
     let ask = |port: u16| unanswered(&client, &agent.host, port);
-    until("all are answered", || [ask(8080), ask(8081)], |all| *all == [(0, 0); 2]);
-    // Of two managers one is no majority.
+    until("all requests succeed", || [ask(8080), ask(8081)], |all| *all == [(0, 0); 2]);
+    // Losing one of two managers breaks quorum.
     cluster.switch.plug(2, false);
-    until("the other answers", || ask(8080), |failed| failed.0 == 0);
-    // 7: the connection is refused.
-    until("nobody is there, and that is said", || ask(8081), |failed| *failed == (8, 7));
+    until("the remaining task serves all requests", || ask(8080), |failed| failed.0 == 0);
+    // curl exits with 7 if the connection is refused.
+    until("a service without reachable tasks refuses connections", || ask(8081), |failed| *failed == (8, 7));
     cluster.switch.plug(2, true);
-    until("it is back", || ask(8081), |failed| failed.0 == 0);
+    until("the node is reachable again", || ask(8081), |failed| failed.0 == 0);
     cluster.until_whole();
     agent.must(&["service", "rm", "both", "alone"]);
 }
 
 #[test]
-fn large_packets_get_through_where_the_way_takes_smaller_ones_than_the_hosts() {
+fn large_packets_pass_over_reduced_path_mtu() {
     let _turn = turn();
     if skip() {
         return;
@@ -421,9 +422,9 @@ fn large_packets_get_through_where_the_way_takes_smaller_ones_than_the_hosts() {
         let large = ["exec", "a", "ping", "-c", "1", "-W", "1", "-s", "1380", to];
         cluster.workers[0].ctl(&large).code
     };
-    until("a large one is answered", || [ping(&four), ping(&six)], |codes| *codes == [0; 2]);
+    until("a large ping succeeds", || [ping(&four), ping(&six)], |codes| *codes == [0; 2]);
     for agent in &cluster.workers {
-        assert!(agent.log().contains("larger packets than that get lost"), "{}", agent.log());
+        assert!(agent.log().contains("drops packets larger than this size"), "{}", agent.log());
     }
     for (agent, name) in cluster.workers.iter().zip(["a", "b"]) {
         agent.must(&["rm", "-f", name]);
@@ -431,7 +432,7 @@ fn large_packets_get_through_where_the_way_takes_smaller_ones_than_the_hosts() {
 }
 
 #[test]
-fn connections_pass_where_a_card_makes_wrong_checksums_for_wrapped_packets() {
+fn overlay_works_with_broken_checksum_offload() {
     let _turn = turn();
     if skip() {
         return;
@@ -457,13 +458,13 @@ fn connections_pass_where_a_card_makes_wrong_checksums_for_wrapped_packets() {
     let (a, b) = (address(here, "a"), address(there, "b"));
     let both = || [call(here, "a", &b), call(there, "b", &a)];
     until("connections pass", both, |said| said.iter().all(|words| words == "hello\n"));
-    assert!(there.log().contains("makes wrong checksums"), "{}", there.log());
+    assert!(there.log().contains("computes wrong checksums"), "{}", there.log());
     here.must(&["rm", "-f", "a"]);
     there.must(&["rm", "-f", "b"]);
 }
 
 #[test]
-fn a_service_says_where_somebody_else_has_its_port() {
+fn service_reports_port_conflict_on_another_node() {
     let _turn = turn();
     if skip() {
         return;
@@ -472,16 +473,16 @@ fn a_service_says_where_somebody_else_has_its_port() {
     let (agent, other) = (&cluster.managers[0], &cluster.workers[0]);
     let _program = other.host.start("busybox", &["nc", "-ll", "-p", "8080", "-e", "echo", "own"]);
     let listens = || other.host.run("busybox", &["netstat", "-ltn"]);
-    until("the program is up", listens, |text| text.contains(":8080 "));
+    until("the host process is listening", listens, |text| text.contains(":8080 "));
     let create =
         ["service", "create", "--name", "web", "-p", "8080:80", "--stop-grace-period", "0s"];
     let place = ["--constraint", "node.hostname==m1", "busybox", "httpd", "-f", "-p", "80"];
     let created = agent.ends(0, &[&create[..], &place].concat());
-    let words = "on node w1, port 8080/tcp leads to busybox (pid ";
+    let words = "on node w1, port 8080/tcp is in use by busybox (pid ";
     assert!(created.stderr.contains(words), "{created:#?}");
     assert!(agent.ends(0, &["service", "ps", "web"]).stderr.contains(words));
     let client = cluster.switch.host(9);
     let ask = ["nc", "-w", "1", other.host.address(), "8080"];
-    assert_eq!(client.run("busybox", &ask), "own\n", "it keeps the port");
+    assert_eq!(client.run("busybox", &ask), "own\n", "the host process should keep the port");
     agent.must(&["service", "rm", "web"]);
 }

@@ -1,4 +1,4 @@
-//! Each attribute of a service's model, and how a container has it.
+//! Compares each attribute of a service's model with the running container.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::container::{Container, Outcome, is, same, text, texts, words};
 
-/// By their numbers (capabilities(7)), as far as files name them.
+/// Numbers of the capabilities used in the test files (capabilities(7)).
 const CAPABILITIES: [(&str, u32); 7] = [
     ("CHOWN", 0),
     ("NET_ADMIN", 12),
@@ -16,11 +16,11 @@ const CAPABILITIES: [(&str, u32); 7] = [
     ("SYS_ADMIN", 21),
     ("MKNOD", 27),
 ];
-/// What a container has in any case, or of its image.
+/// Environment variables set by default or by the image.
 const USUAL: [&str; 4] = ["PATH", "HOME", "HOSTNAME", "TERM"];
 
 impl Container<'_> {
-    /// Every attribute that is not as the model has it.
+    /// Describes every attribute that differs from the model.
     pub(super) fn differences(&self) -> Vec<String> {
         let attributes = self.model.as_object().unwrap().iter();
         let compared = attributes.map(|(key, wanted)| (key.as_str(), self.compare(key, wanted)));
@@ -68,14 +68,14 @@ impl Container<'_> {
             "hostname" | "domainname" | "extra_hosts" | "dns_search" | "dns_opt"
             | "container_name" | "mac_address" | "networks" => self.named(key, wanted),
             "labels" | "annotations" => self.labels(key, wanted),
-            // What it runs from; where and when it starts, ends, and is made anew; what others see of it. The node
-            // asks the servers of `dns` for it. These have tests of their own.
+            // Attributes for the image, lifecycle and external visibility have their own tests. So
+            // does `dns`, whose servers the node queries on the container's behalf.
             "attach" | "build" | "depends_on" | "dns" | "expose" | "external_links"
             | "healthcheck" | "image" | "links" | "logging" | "platform" | "ports"
             | "post_start" | "pre_stop" | "profiles" | "pull_policy" | "pull_refresh_after"
             | "restart" | "runtime" | "scale" | "stop_grace_period" | "stop_signal"
             | "volumes_from" => Ok(()),
-            other => Err(format!("nobody compares {other}")),
+            other => Err(format!("no comparison implemented for {other}")),
         }
     }
 
@@ -86,7 +86,7 @@ impl Container<'_> {
             words => words,
         };
         let mut wanted = [program, own("command")].concat();
-        // The kernel puts the script's interpreter before it, and its whole path.
+        // The kernel prepends the script's interpreter and passes the script's full path.
         let mut seen: Vec<String> = words(self.pid, "cmdline").into_iter().skip(2).collect();
         for first in [wanted.first_mut(), seen.first_mut()].into_iter().flatten() {
             *first = first.rsplit('/').next().unwrap_or_default().to_owned();
@@ -101,7 +101,7 @@ impl Container<'_> {
         let wanted = wanted.as_object().unwrap();
         for (name, value) in wanted.iter().filter(|(_, value)| !value.is_null()) {
             let (own, value) = (seen.get(name.as_str()).copied().unwrap_or("nothing"), text(value));
-            // Each task's own.
+            // Templates expand differently for each task.
             let is_filled = value.contains("{{") && !own.contains("{{") && own != "nothing";
             if !is_filled {
                 same(&own, &value.as_str()).map_err(|error| format!("{name}: {error}"))?;
@@ -118,8 +118,8 @@ impl Container<'_> {
 
     fn has(&self, capability: &str) -> bool {
         let number = CAPABILITIES.iter().find(|(name, _)| *name == capability);
-        let (_, number) = number.unwrap_or_else(|| panic!("the number of {capability}"));
-        // Whoever is no root has none at once, but may come to have them.
+        let (_, number) = number.unwrap_or_else(|| panic!("unknown capability {capability}"));
+        // Check the bounding set, because a non-root process has no effective capabilities.
         let own = u64::from_str_radix(&self.status("CapBnd"), 16).unwrap_or(0);
         own & (1 << number) != 0
     }
@@ -155,9 +155,9 @@ impl Container<'_> {
                 same(&self.status("NoNewPrivs"), &"1".to_owned())
             }
             "seccomp:unconfined" => same(&self.status("Seccomp"), &"0".to_owned()),
-            // No container is labelled.
+            // Containers have no SELinux label here.
             "label:disable" => Ok(()),
-            other => Err(format!("nobody compares {other}")),
+            other => Err(format!("no comparison implemented for {other}")),
         })
     }
 
@@ -166,7 +166,7 @@ impl Container<'_> {
         let input = input.display().to_string();
         let is_terminal = input.starts_with("/dev/pts/") || input == "/dev/console";
         same(&is_terminal, &(self.model["tty"] == true))?;
-        is(input != "/dev/null", || "it reads nothing".to_owned())
+        is(input != "/dev/null", || "stdin is /dev/null".to_owned())
     }
 
     fn labels(&self, key: &str, wanted: &Value) -> Outcome {

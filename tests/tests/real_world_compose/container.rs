@@ -1,4 +1,4 @@
-//! A service's container as its host has it: its first process, and what that sees.
+//! Inspects a service's container from the host through /proc.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -11,20 +11,21 @@ use shoal_tests::Agent;
 
 pub(super) type Outcome = Result<(), String>;
 
-/// Containers of a project that run, by their services.
+/// Task ID and PID of a project's running containers, by service.
 pub(super) type Peers = BTreeMap<String, Vec<(String, u64)>>;
 
 pub(super) struct Container<'a> {
-    /// Whoever is asked about it.
+    /// Agent used to query the container.
     pub(super) agent: &'a Agent,
-    /// All nodes.
+    /// Agents of all nodes.
     pub(super) agents: &'a [&'a Agent],
     pub(super) project: &'a Value,
     pub(super) model: &'a Value,
     pub(super) peers: &'a Peers,
     pub(super) service: &'a str,
     pub(super) task: &'a str,
-    /// The container's first process, and that of its command: another one where it has an init.
+    /// Host PID of the container's PID 1. Differs from `pid`, the command's PID, if `init` is
+    /// enabled.
     pub(super) first: u64,
     pub(super) pid: u64,
 }
@@ -32,7 +33,7 @@ pub(super) struct Container<'a> {
 pub(super) fn same<T: PartialEq + Debug>(seen: &T, wanted: &T) -> Outcome {
     match seen == wanted {
         true => Ok(()),
-        false => Err(format!("the container has {seen:?}, the model {wanted:?}")),
+        false => Err(format!("the container has {seen:?}, expected {wanted:?}")),
     }
 }
 
@@ -48,14 +49,14 @@ pub(super) fn texts(value: &Value) -> Vec<String> {
     value.as_array().into_iter().flatten().map(text).collect()
 }
 
-/// The words that end with a zero each in a file of /proc.
+/// Reads the NUL-terminated strings in a /proc/PID file.
 pub(super) fn words(pid: u64, file: &str) -> Vec<String> {
     let text = fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
     let text = String::from_utf8_lossy(&text).into_owned();
     text.split_terminator('\0').map(str::to_owned).collect()
 }
 
-/// Where the command runs under an init, that is its child.
+/// Returns the PID of the command, which is a child of `first` if the container uses an init.
 pub(super) fn command_of(first: u64) -> u64 {
     let is_command =
         |pid: u64| words(pid, "cmdline").first().is_some_and(|one| one == "/bin/busybox");
@@ -69,7 +70,7 @@ pub(super) fn command_of(first: u64) -> u64 {
 }
 
 impl Container<'_> {
-    /// A path in the container, as the host reaches it.
+    /// Returns the host path for a path in the container.
     pub(super) fn path(&self, path: &str) -> PathBuf {
         Path::new(&format!("/proc/{}/root", self.pid)).join(path.trim_start_matches('/'))
     }
@@ -78,20 +79,20 @@ impl Container<'_> {
         fs::read_to_string(self.path(path)).unwrap_or_default()
     }
 
-    /// A line of /proc/PID/status.
+    /// Returns a field of /proc/PID/status.
     pub(super) fn status(&self, name: &str) -> String {
         let text = fs::read_to_string(format!("/proc/{}/status", self.pid)).unwrap_or_default();
         let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
         line.unwrap_or_default().trim().to_owned()
     }
 
-    /// A namespace, of whatever process.
+    /// Returns the identifier of a process's namespace of the given kind.
     pub(super) fn namespace(pid: &str, kind: &str) -> String {
         let link = fs::read_link(format!("/proc/{pid}/ns/{kind}"));
         link.map(|link| link.display().to_string()).unwrap_or_default()
     }
 
-    /// What a command of the host's prints in some of the container's namespaces.
+    /// Runs a host command in the given namespaces of the container and returns its output.
     pub(super) fn within(&self, namespaces: &[&str], command: &[&str]) -> String {
         let pid = self.pid.to_string();
         let mut enter = Command::new("nsenter");
@@ -99,7 +100,8 @@ impl Container<'_> {
         String::from_utf8_lossy(&output.unwrap().stdout).trim().to_owned()
     }
 
-    /// The ids of names or numbers in /etc/passwd or /etc/group of the container's.
+    /// Resolves a name to an ID using the container's /etc/passwd or /etc/group. Numbers are
+    /// returned unchanged.
     pub(super) fn id(&self, file: &str, name: &str) -> String {
         let names = self.read(file);
         let mut lines = names.lines().map(|line| line.split(':').collect::<Vec<_>>());

@@ -1,4 +1,4 @@
-//! What a container has mounted, and the devices that it has.
+//! Checks a container's mounts and devices.
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -50,7 +50,7 @@ impl Container<'_> {
         is(is_so_large, || format!("{} for {size} bytes", mounted.data))
     }
 
-    /// An entry of `tmpfs`.
+    /// Checks one entry of the `tmpfs` attribute.
     pub(super) fn memory(&self, entry: &str) -> Outcome {
         self.memory_at(entry.split(':').next().unwrap(), &Value::Null)
     }
@@ -74,7 +74,8 @@ impl Container<'_> {
         }
     }
 
-    /// The same file or folder; on several nodes also a copy.
+    /// Checks that `seen` is the same inode as `source`. In a multi-node cluster, a copy is
+    /// accepted too.
     fn shows(&self, source: &Path, seen: &Path) -> Outcome {
         let found = |path: &Path| {
             let found =
@@ -126,7 +127,7 @@ impl Container<'_> {
     pub(super) fn devices(&self, wanted: &Value) -> Outcome {
         wanted.as_array().unwrap().iter().try_for_each(|device| {
             let (source, target) = (text(&device["source"]), text(&device["target"]));
-            // Else it is a vendor's name.
+            // A source that is not a path is a CDI device name.
             if !source.starts_with('/') {
                 return self.vendors_device();
             }
@@ -136,14 +137,14 @@ impl Container<'_> {
         })
     }
 
-    /// One of those that the test describes as vendors do, with the variable that says so.
+    /// Checks that the test's CDI device is present.
     pub(super) fn vendors_device(&self) -> Outcome {
         let found = fs::metadata(self.path("/dev/stand-in"));
         let is_there = found.is_ok_and(|found| found.file_type().is_char_device());
         is(is_there, || "there is no /dev/stand-in".to_owned())
     }
 
-    /// As v1 lists them; v2 has a program for it.
+    /// Checks `devices.list` on cgroup v1. Skipped on v2, which uses a BPF program.
     pub(super) fn device_rules(&self, wanted: &Value) -> Outcome {
         if shoal_tests::cgroup::is_v2() {
             return Ok(());

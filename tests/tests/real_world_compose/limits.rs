@@ -1,4 +1,4 @@
-//! What a container may use.
+//! Checks a container's resource limits.
 
 use std::fs;
 
@@ -7,10 +7,10 @@ use shoal_tests::cgroup;
 
 use super::container::{Container, Outcome, same, text};
 
-/// As /proc/PID/limits has them.
+/// Ulimit names and their labels in /proc/PID/limits.
 const ULIMITS: [(&str, &str); 3] =
     [("memlock", "Max locked memory"), ("nofile", "Max open files"), ("nproc", "Max processes")];
-/// Of CPU time, in microseconds.
+/// CPU quota period in microseconds.
 const PERIOD: f64 = 100_000.0;
 
 fn bytes(value: &Value) -> i64 {
@@ -25,7 +25,7 @@ impl Container<'_> {
     pub(super) fn limit(&self, key: &str, wanted: &Value) -> Outcome {
         let is_v2 = cgroup::is_v2();
         let own = text(wanted);
-        // Version 2 has these in two values of one file, or not at all.
+        // Cgroup v2 stores both quota and period in cpu.max.
         let cpu = |part: usize| {
             let text =
                 self.group("cpu", ["cpu.cfs_quota_us", "cpu.cfs_period_us"][part], "cpu.max");
@@ -53,11 +53,11 @@ impl Container<'_> {
                 let seen = memory("memory.oom_control", "");
                 same(&seen.contains("oom_kill_disable 1"), &(wanted == true))
             }
-            other => Err(format!("nobody compares {other}")),
+            other => Err(format!("no comparison implemented for {other}")),
         }
     }
 
-    /// What of `deploy` its container has.
+    /// Checks the resources under `deploy`.
     pub(super) fn deploy(&self, wanted: &Value) -> Outcome {
         let resources = &wanted["resources"];
         for (key, value) in [
@@ -79,7 +79,7 @@ impl Container<'_> {
     pub(super) fn ulimits(&self, wanted: &Value) -> Outcome {
         let limits = fs::read_to_string(format!("/proc/{}/limits", self.pid)).unwrap();
         wanted.as_object().unwrap().iter().try_for_each(|(name, value)| {
-            let (_, title) = ULIMITS.iter().find(|(own, _)| own == name).expect("it has a title");
+            let (_, title) = ULIMITS.iter().find(|(own, _)| own == name).expect("ulimit should be listed in ULIMITS");
             let line = limits.lines().find_map(|line| line.strip_prefix(title)).unwrap();
             let seen: Vec<&str> = line.split_whitespace().take(2).collect();
             let own = |key: &str| match text(if value.is_object() { &value[key] } else { value }) {

@@ -1,4 +1,4 @@
-//! What a container is called, what it can call, and what it shares with others.
+//! Checks a container's names, networks, DNS and shared namespaces.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ impl Container<'_> {
             |file: &str| self.within(&["-u"], &["cat", &format!("/proc/sys/kernel/{file}")]);
         match key {
             "hostname" if text(wanted).contains("{{") => {
-                is(!kernel(key).contains("{{"), || "it is not filled in".to_owned())
+                is(!kernel(key).contains("{{"), || "the template was not expanded".to_owned())
             }
             "hostname" | "domainname" => same(&kernel(key), &text(wanted)),
             "container_name" => {
@@ -40,7 +40,7 @@ impl Container<'_> {
             }
             "mac_address" => self.is_linked(&text(wanted)),
             "networks" => self.attached(wanted),
-            other => Err(format!("nobody compares {other}")),
+            other => Err(format!("no comparison implemented for {other}")),
         }
     }
 
@@ -72,7 +72,7 @@ impl Container<'_> {
         Ok(())
     }
 
-    /// Whose namespace it has, by the attribute that says so.
+    /// Checks that the container is in the namespace that attribute `key` selects.
     pub(super) fn namespaces(&self, key: &str, mode: &str) -> Outcome {
         let kind = match key {
             "userns_mode" => "user",
@@ -91,14 +91,14 @@ impl Container<'_> {
             Some(("service", service)) => {
                 let others = self.peers[service].iter();
                 let mut others = others.map(|(_, pid)| Self::namespace(&pid.to_string(), kind));
-                is(others.any(|other| other == own), || format!("it has not {service}'s"))
+                is(others.any(|other| other == own), || format!("namespace is not shared with {service}"))
             }
             _ if mode == "none" => same(&self.links().contains("eth0"), &false),
             _ => same(&hosts.contains(&own), &(mode == "host")),
         }
     }
 
-    /// It finds those that it has a network with, by all their names.
+    /// Checks that the container resolves every name of the services that share a network with it.
     pub(super) fn resolves(&self) -> Outcome {
         let empty = serde_json::Map::new();
         let own = self.model["networks"].as_object().unwrap_or(&empty);
@@ -122,6 +122,6 @@ impl Container<'_> {
         let exec = ["exec", self.task, "/bin/busybox", "sh", "-c", script, "sh"];
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         let output = self.agent.ctl(&[&exec[..], &names].concat());
-        is(output.code == 0 && output.stdout.is_empty(), || format!("it does not find {output:?}"))
+        is(output.code == 0 && output.stdout.is_empty(), || format!("cannot resolve some names: {output:?}"))
     }
 }

@@ -1,5 +1,5 @@
-//! A compose file of others, made to run on a host that has neither their images nor their devices and folders:
-//! a second file stands in for these, and all else is as it was written.
+//! Adapts a third-party compose file to the test host. An override file substitutes the missing
+//! images, devices and directories and leaves everything else unchanged.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -14,19 +14,19 @@ use super::stub_image::{IMAGE, PROGRAM};
 pub(super) struct Project {
     pub(super) name: String,
     files: Vec<String>,
-    /// As `stack config` resolves it.
+    /// The resolved model from `stack config`.
     pub(super) model: Value,
 }
 
 impl Project {
-    /// The one in that folder.
+    /// Loads the project in `folder` and generates its override file.
     pub(super) fn open(agent: &Agent, folder: &Path) -> Self {
         let name = folder.file_name().unwrap().to_str().unwrap();
-        // Numbers are for the order of the files alone.
+        // The numeric prefix only orders the projects.
         let name = name.trim_start_matches(|one: char| one.is_ascii_digit() || one == '-');
         let file = folder.join("compose.yml");
         let text = fs::read_to_string(&file).unwrap();
-        // Nobody here answers on it, and a deploy refuses it.
+        // There is no Docker socket here, and deploy rejects mounting it.
         let is_socket = |line: &&str| line.contains(":/var/run/docker.sock");
         let text: Vec<&str> = text.lines().filter(|line| !is_socket(line)).collect();
         fs::write(&file, text.join("\n")).unwrap();
@@ -51,13 +51,13 @@ impl Project {
         self.model = serde_json::from_str(&shown).unwrap();
     }
 
-    /// Makes what the file takes for granted: networks, volumes and labels of the first node.
+    /// Creates the external networks, volumes and node labels that the project expects.
     pub(super) fn provide(&self, agent: &Agent, node: &str) {
         for kind in ["network", "volume"] {
             let all = self.model[format!("{kind}s")].as_object();
             for one in all.into_iter().flat_map(|all| all.values()) {
                 if one["external"] == true {
-                    // Another file may want the same.
+                    // Another project may have created it already.
                     let _ = agent.ctl(&[kind, "create", one["name"].as_str().unwrap()]);
                 }
             }
@@ -80,7 +80,7 @@ impl Project {
         services.iter().map(|(name, service)| (name.as_str(), service)).collect()
     }
 
-    /// Ports and names that no other project can have meanwhile.
+    /// Returns the ports and names that no other project can use at the same time.
     pub(super) fn claims(&self) -> BTreeSet<String> {
         let ports = self.services().into_iter().flat_map(|(_, service)| {
             let ports = service["ports"].as_array().into_iter().flatten();
@@ -104,7 +104,7 @@ impl Project {
     }
 }
 
-/// What replaces the images, and whatever this host does not have.
+/// Generates the override file that substitutes images and missing host resources.
 fn stand_ins(model: &Value, folder: &Path) -> String {
     let mut text = "services:\n".to_owned();
     for (name, service) in model["services"].as_object().unwrap() {
@@ -117,7 +117,7 @@ fn stand_ins(model: &Value, folder: &Path) -> String {
             None => text += &format!("    image: {IMAGE}\n"),
         }
         if service["healthcheck"]["test"].is_array() {
-            // Whoever waits for it waits no longer than it must.
+            // Check frequently so that dependent services start promptly.
             text += "    healthcheck: {start_period: 1m, start_interval: 200ms}\n";
         }
         let mounts = service["volumes"].as_array().into_iter().flatten();
@@ -138,14 +138,15 @@ fn stand_ins(model: &Value, folder: &Path) -> String {
     text
 }
 
-/// What is built is the same image under another name.
+/// Writes a Dockerfile that only rebuilds the stand-in image.
 fn provide_context(folder: &Path) {
     fs::create_dir_all(folder).unwrap();
     let text = format!("ARG BASE_IMAGE={IMAGE}\nFROM $BASE_IMAGE\n");
     fs::write(folder.join("Dockerfile"), text).unwrap();
 }
 
-/// Who may not raise its own limits can't give a container more of them.
+/// Returns an override that resets `ulimits` if the service sets memlock and this process cannot
+/// raise resource limits.
 fn limits(service: &Value) -> String {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let own = status.lines().find_map(|line| line.strip_prefix("CapEff:\t")).unwrap();
@@ -167,7 +168,7 @@ fn mount_of(mount: &Value, service: &Value, folder: &Path) -> Value {
         return mount;
     }
     if !source.starts_with(folder) && !source.exists() {
-        // Not the project's own: what is there keeps its service on one node.
+        // Use a path outside the project, because project paths would pin the service to one node.
         let own = folder.with_file_name("").join("../host");
         fs::create_dir_all(&own).unwrap();
         let own = own.canonicalize().unwrap().join(source.strip_prefix("/").unwrap());
@@ -179,11 +180,11 @@ fn mount_of(mount: &Value, service: &Value, folder: &Path) -> Value {
         }
         mount["source"] = json!(own);
     }
-    // Only the short form makes a folder, and here are none of the project's own.
+    // Only the short syntax creates missing directories, and the fixtures include none.
     if source.starts_with(folder) && !source.exists() && mount["bind"].is_null() {
         fs::create_dir_all(&source).unwrap();
     }
-    // The program may come with the project.
+    // The entrypoint may be inside this bind mount.
     let target = Path::new(mount["target"].as_str().unwrap());
     let program = Path::new(service["entrypoint"][0].as_str().unwrap_or_default());
     if let Ok(below) = program.strip_prefix(target) {

@@ -1,5 +1,5 @@
-//! An image that stands in for all others: it runs with any arguments until it is to stop, and whatever else is
-//! called in it ends well, health checks among it.
+//! A stand-in for every image. Its entrypoint accepts any arguments and runs until signaled. Other
+//! commands, including health checks, exit with code 0.
 
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
@@ -12,7 +12,8 @@ use shoal_tests::{Agent, busybox_root};
 
 pub(super) const IMAGE: &str = "stand-in";
 
-/// Its shell is busybox's own: `/bin/sh` is what health checks call.
+/// The entrypoint script. It invokes busybox directly because `/bin/sh` is stubbed for health
+/// checks.
 pub(super) const PROGRAM: &str = "#!/bin/busybox sh
 trap 'exit 0' TERM INT USR1
 while :; do
@@ -21,10 +22,10 @@ while :; do
 done
 ";
 const CHECK: &str = "#!/bin/busybox sh\n";
-/// Groups of common images.
+/// An /etc/group with the groups that common images define.
 const GROUPS: &str = "root:x:0:\ndialout:x:20:\nweb:x:33:\nvideo:x:44:\n";
 
-/// Programs that models name: those that containers run, and those that health checks do.
+/// The entrypoint and health check executables that the projects refer to.
 #[derive(Debug, Default)]
 pub(super) struct Programs {
     runs: BTreeSet<String>,
@@ -48,18 +49,18 @@ fn write(root: &Path, name: &str, text: &str) {
         None => root.join("bin").join(name),
     };
     fs::create_dir_all(path.parent().unwrap()).unwrap();
-    // One of busybox's links may be there.
+    // Remove any busybox symlink at this path.
     let _ = fs::remove_file(&path);
     fs::write(&path, text).unwrap();
     fs::set_permissions(&path, Permissions::from_mode(0o755)).unwrap();
 }
 
-/// Packs the image, and gives it to each of the agents.
+/// Builds the image and imports it on every agent.
 pub(super) fn import(agents: &[&Agent], programs: &Programs) {
     let root = agents[0].dir().join(IMAGE);
     busybox_root(&root);
     fs::write(root.join("etc/group"), GROUPS).unwrap();
-    // What is shown of an image that is mounted elsewhere.
+    // Content for image mounts.
     fs::create_dir(root.join("shown")).unwrap();
     symlink("/see", root.join("shown/link")).unwrap();
     write(&root, "sh", CHECK);

@@ -1,5 +1,5 @@
-//! Three and five managers to which everything happens while clients write and read: all that was
-//! acknowledged is there afterwards, and what the clients saw could have come from one register.
+//! Injects faults into three- and five-manager clusters while clients write and read. No
+//! acknowledged write may be lost, and the history must be linearizable.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
@@ -18,11 +18,11 @@ fn writers(cluster: &Managers) -> Writers {
     Writers::start(sockets, "m1")
 }
 
-/// So many further writes are acknowledged.
+/// Waits until `count` more writes have been acknowledged.
 fn progress(writers: &Writers, count: usize, what: &str) {
     let before = writers.count();
     let began = Instant::now();
-    // However long they take: it fails when they stand still.
+    // The timeout applies to each write, so only a stall fails the test.
     let mut seen = before;
     while seen < before + count {
         seen = until(what, || writers.count(), |now| *now > seen);
@@ -34,16 +34,16 @@ fn finish(writers: Writers, cluster: &Managers) {
     let history = writers.stop();
     check(&history).unwrap();
     let last = history.iter().filter(|one| one.is_write && one.answered.is_some()).count();
-    println!("{last} writes, longest time without one {:.2} s", longest_gap(&history));
+    println!("{last} writes, longest gap {:.2} s", longest_gap(&history));
     cluster.until_whole();
-    // The same is read everywhere. A write that nobody waits for any more may still come between two looks.
+    // Poll until all managers agree, since an abandoned write may still commit between two reads.
     let register = |agent: &Agent| {
         let node = agent.must(&["node", "inspect", "--format", "api", "m1"]);
         let node: serde_json::Value = serde_json::from_str(&node).unwrap();
         node[0]["spec"]["labels"]["register"].clone()
     };
     let registers = || cluster.managers.iter().map(register).collect::<Vec<_>>();
-    until("all have the same", registers, |all| all.iter().all(|one| *one == all[0]));
+    until("all managers return the same value", registers, |all| all.iter().all(|one| *one == all[0]));
 }
 
 fn host(manager: usize) -> u8 {
@@ -52,51 +52,51 @@ fn host(manager: usize) -> u8 {
 
 fn leader(cluster: &Managers) -> usize {
     let known = || cluster.managers.iter().find_map(|asked| cluster.leader(asked));
-    until("somebody leads", known, Option::is_some);
+    until("a leader is elected", known, Option::is_some);
     known().unwrap()
 }
 
 #[test]
-fn leaders_and_minorities_are_lost_and_nothing_that_was_acknowledged_with_them() {
+fn acknowledged_writes_survive_leader_and_quorum_loss() {
     let _turn = turn();
     if skip() {
         return;
     }
     let mut cluster = Managers::start(3, 0);
     let writers = writers(&cluster);
-    progress(&writers, 50, "all is well");
+    progress(&writers, 50, "the cluster is healthy");
     let lost = leader(&cluster);
     cluster.managers[lost].end("-9");
     progress(&writers, 20, "the leader was killed");
     cluster.managers[lost].spawn_again();
-    progress(&writers, 50, "it is back");
+    progress(&writers, 50, "the manager has restarted");
     let cut = leader(&cluster);
     cluster.switch.plug(host(cut), false);
-    progress(&writers, 20, "the leader was cut off");
+    progress(&writers, 20, "the leader was partitioned");
     cluster.switch.plug(host(cut), true);
-    progress(&writers, 50, "it is plugged in");
-    // Without a majority nothing is acknowledged.
+    progress(&writers, 50, "the partition has healed");
+    // No write is acknowledged without a quorum.
     let stays = leader(&cluster);
     for other in (0..3).filter(|other| *other != stays) {
         cluster.managers[other].end("-9");
     }
     until(
-        "the one that is left has lost its lead",
+        "the remaining manager steps down",
         || cluster.managers[stays].ctl(&["node", "ls"]).stderr,
         |words| words.contains("the cluster has no leader"),
     );
     let before = writers.count();
     std::thread::sleep(Duration::from_secs(3));
-    assert_eq!(writers.count(), before, "one of three acknowledges");
+    assert_eq!(writers.count(), before, "a write was acknowledged without a quorum");
     for other in (0..3).filter(|other| *other != stays) {
         cluster.managers[other].spawn_again();
     }
-    progress(&writers, 50, "the others are back");
+    progress(&writers, 50, "quorum is restored");
     finish(writers, &cluster);
 }
 
 #[test]
-fn five_managers_are_restarted_one_by_one_and_lose_two_at_once() {
+fn five_managers_survive_rolling_restart_and_two_failures() {
     let _turn = turn();
     if skip() {
         return;
@@ -105,23 +105,23 @@ fn five_managers_are_restarted_one_by_one_and_lose_two_at_once() {
     let writers = writers(&cluster);
     for manager in 0..5 {
         cluster.managers[manager].end("-TERM");
-        progress(&writers, 20, "one stops");
+        progress(&writers, 20, "a manager has stopped");
         cluster.managers[manager].spawn_again();
-        progress(&writers, 20, "it is back");
+        progress(&writers, 20, "the manager has restarted");
         cluster.until_whole();
     }
     let first = leader(&cluster);
     let second = (first + 1) % 5;
     cluster.managers[first].end("-9");
     cluster.switch.plug(host(second), false);
-    progress(&writers, 20, "two of five are lost, the leader one of them");
+    progress(&writers, 20, "the leader and one follower are down");
     cluster.managers[first].spawn_again();
     cluster.switch.plug(host(second), true);
-    progress(&writers, 50, "they are back");
+    progress(&writers, 50, "both managers are back");
     finish(writers, &cluster);
 }
 
-/// The files of a manager's log, the newest last.
+/// Returns a manager's Raft log files, oldest first.
 fn logs(agent: &Agent) -> Vec<PathBuf> {
     let folder = agent.dir().join("data/raft/log");
     let mut files: Vec<PathBuf> = fs::read_dir(folder)
@@ -134,32 +134,32 @@ fn logs(agent: &Agent) -> Vec<PathBuf> {
 }
 
 #[test]
-fn a_disk_that_is_full_or_slow_or_torn_costs_no_write() {
+fn no_writes_lost_on_full_slow_or_torn_disk() {
     let _turn = turn();
     if skip() {
         return;
     }
     let mut cluster = Managers::start(3, 0);
     let writers = writers(&cluster);
-    progress(&writers, 50, "all is well");
-    // Full, on the leader: another leads, and the nodes go with it.
+    progress(&writers, 50, "the cluster is healthy");
+    // Full disk on the leader: another manager takes over and the nodes reconnect to it.
     let full = leader(&cluster);
     let no_room = "inject=pwrite64,fallocate,ftruncate:error=ENOSPC";
     let mut tracer = tamper(&cluster.managers[full], no_room);
     until(
-        "it can't write",
+        "the leader logs the write failure",
         || cluster.managers[full].log(),
         |log| log.contains("the raft log can't be written"),
     );
     progress(&writers, 50, "the leader's disk is full");
     let other = (full + 1) % 3;
     until(
-        "the others see what is wrong with it",
+        "other managers show the disk failure",
         || cluster.managers[other].ctl(&["node", "ls"]).stdout,
         |nodes| nodes.contains("Ready (Raft log unwritable)"),
     );
     until(
-        "another leads, and all nodes are there",
+        "a new leader is elected and all nodes are ready",
         || cluster.nodes(&cluster.managers[other]),
         |nodes| {
             nodes.values().any(|node| node.manager == "LEADER")
@@ -169,27 +169,27 @@ fn a_disk_that_is_full_or_slow_or_torn_costs_no_write() {
     tracer.kill().unwrap();
     tracer.wait().unwrap();
     cluster.until_whole();
-    // Torn, on one that was killed.
+    // Torn write on a killed follower.
     let torn = (leader(&cluster) + 1) % 3;
     cluster.managers[torn].end("-9");
     let log = logs(&cluster.managers[torn]).pop().unwrap();
     let mut file = File::options().append(true).open(log).unwrap();
     file.write_all(&[0xaa; 50]).unwrap();
     cluster.managers[torn].spawn_again();
-    progress(&writers, 50, "a log has a torn end");
+    progress(&writers, 50, "a log ends with a torn write");
     cluster.until_whole();
-    // Slow, on the leader: every sync takes half a second.
+    // Slow disk on the leader: every sync takes half a second.
     let slow = leader(&cluster);
     let mut tracer = tamper(&cluster.managers[slow], "inject=fsync,fdatasync:delay_exit=500000");
     progress(&writers, 20, "the leader's disk is slow");
     tracer.kill().unwrap();
     tracer.wait().unwrap();
-    // It lets go of the agent when it ends; the agent itself goes on.
-    progress(&writers, 50, "it is fast again");
+    // Killing strace detaches it and leaves the agent running.
+    progress(&writers, 50, "the disk is fast again");
     finish(writers, &cluster);
 }
 
-/// Has the agent's system calls do something else until the tracer ends.
+/// Injects system call faults into the agent until the returned strace process exits.
 fn tamper(agent: &Agent, how: &str) -> Child {
     let mut command = Command::new("strace");
     command.args(["-f", "-qq", "-o", "/dev/null", "-p", &agent.pid().to_string()]);
@@ -197,7 +197,7 @@ fn tamper(agent: &Agent, how: &str) -> Child {
     let tracer = command.stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     let status = format!("/proc/{}/status", agent.pid());
     until(
-        "it is traced",
+        "strace is attached",
         || fs::read_to_string(&status).unwrap(),
         |text| !text.contains("TracerPid:\t0\n"),
     );
@@ -205,7 +205,7 @@ fn tamper(agent: &Agent, how: &str) -> Child {
 }
 
 #[test]
-fn clocks_that_jump_change_nothing() {
+fn clock_jumps_have_no_effect() {
     let _turn = turn();
     if skip() {
         return;
@@ -214,14 +214,15 @@ fn clocks_that_jump_change_nothing() {
     let folders = fs::read_dir("/usr/lib").unwrap().flatten();
     let mut places = folders.map(|folder| folder.path().join("faketime/libfaketime.so.1"));
     let Some(library) = places.find(|path| path.exists()) else {
-        assert!(std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(), "it lacks faketime");
-        println!("SKIPPED: it lacks faketime");
+        assert!(std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(), "faketime is not installed");
+        println!("SKIPPED: faketime is not installed");
         return;
     };
     fs::write(clock.path(), "+0").unwrap();
     let mut cluster = Managers::start(3, 1);
     cluster.deploy(&cluster.managers[0], 4);
-    // Agents are started anew below, which on a busy host takes longer than nodes are waited for. No jump is that short.
+    // On a busy host, the agent restarts below can exceed the default node timeout. The clock jumps
+    // are far longer than 30 seconds.
     cluster.managers[0].must(&["cluster", "update", "--node-down-after", "30s"]);
     let jumps = leader(&cluster);
     cluster.managers[jumps].end("-TERM");
@@ -235,11 +236,11 @@ fn clocks_that_jump_change_nothing() {
     cluster.managers[jumps].restart();
     cluster.until_whole();
     let writers = writers(&cluster);
-    // So that the one whose clock jumps leads, at least for a while.
+    // Try to move leadership to the manager with the faked clock.
     for other in (0..3).filter(|other| *other != jumps) {
         if leader(&cluster) == other {
             cluster.managers[other].end("-TERM");
-            progress(&writers, 10, "another leads");
+            progress(&writers, 10, "a new leader is elected");
             cluster.managers[other].spawn_again();
             cluster.until_whole();
         }
@@ -250,7 +251,7 @@ fn clocks_that_jump_change_nothing() {
         progress(&writers, 100, "a clock jumps");
     }
     cluster.until_whole();
-    assert_eq!(cluster.managers[jumps].running("app"), before, "no task has noticed");
+    assert_eq!(cluster.managers[jumps].running("app"), before, "tasks should be unaffected");
     finish(writers, &cluster);
     cluster.managers[jumps].must(&["stack", "rm", "app"]);
 }

@@ -1,11 +1,13 @@
-//! What a container has synced, and what `ctl` has answered, outlasts a power cut on each of the usual file systems.
+//! Tests that synced container data and acknowledged `ctl` operations survive a power loss on ext4,
+//! XFS and Btrfs.
 
 use std::fs::{self, File};
 
 use shoal_tests::{Agent, skip, turn, until};
 
-/// Does it on a node that has an image with files for a volume, and nothing left to write.
-#[allow(clippy::print_stderr)] // a failure shows where it was
+/// Runs `test` on each filesystem, with a fully synced node that has an image with seed files for
+/// volumes.
+#[allow(clippy::print_stderr)] // Prints the filesystem so that a failure can be attributed.
 fn on_each_file_system(test: impl Fn(&mut Agent)) {
     let _turn = turn();
     if skip() {
@@ -31,12 +33,12 @@ fn sync(agent: &Agent) {
     rustix::fs::syncfs(File::open(agent.dir().join("data")).unwrap()).unwrap();
 }
 
-/// Names and states.
+/// Returns the name and state of every container.
 fn listed(agent: &Agent) -> String {
     agent.must(&["ps", "-a", "--format", "{{.Names}} {{.State}}"])
 }
 
-/// Adds a line to a file of db's own and to one in its volume, as a database would.
+/// Appends a line to files in db's writable layer and volume and syncs them, as a database would.
 fn write(agent: &Agent, line: &str) {
     let write = format!("echo {line} | tee -a /own /data/kept; sync /own /data/kept");
     agent.must(&["exec", "db", "sh", "-c", &write]);
@@ -48,7 +50,7 @@ fn read(agent: &Agent) -> String {
 }
 
 #[test]
-fn a_volume_that_was_just_filled_is_whole() {
+fn newly_populated_volume_is_complete() {
     on_each_file_system(|agent| {
         for folder in ["few", "many"] {
             let show = format!("cd /{folder}; find . | sort; cat link sub/*");
@@ -62,7 +64,7 @@ fn a_volume_that_was_just_filled_is_whole() {
 }
 
 #[test]
-fn volumes_stay_made_and_removed() {
+fn volume_creation_and_removal_are_durable() {
     on_each_file_system(|agent| {
         for (verb, left) in [("create", "data\n"), ("rm", "")] {
             agent.must(&["volume", verb, "data"]);
@@ -73,14 +75,14 @@ fn volumes_stay_made_and_removed() {
 }
 
 #[test]
-fn what_was_just_started_runs_again_by_its_policy_alone() {
+fn newly_started_container_follows_restart_policy() {
     on_each_file_system(|agent| {
         for (policy, left) in [("--restart=always", "running"), ("--restart=no", "exited")] {
             agent.must(&["create", "--name=web", policy, "busybox", "sleep", "600"]);
             sync(agent);
             agent.must(&["start", "web"]);
             agent.cut_power();
-            // Whatever was begun would have come up by now.
+            // Allow time for any automatic restart to happen.
             agent.must(&["run", "--rm", "busybox", "sleep", "0.5"]);
             until(left, || listed(agent), |listed| listed.contains(left));
             agent.must(&["rm", "-f", "web"]);
@@ -89,7 +91,7 @@ fn what_was_just_started_runs_again_by_its_policy_alone() {
 }
 
 #[test]
-fn a_new_container_finds_what_it_has_synced() {
+fn new_container_keeps_synced_data() {
     on_each_file_system(|agent| {
         let run = ["run", "-d", "--name=db", "--restart=always", "-v", "/data"];
         agent.must(&[&run[..], &["busybox", "sleep", "600"]].concat());
@@ -100,7 +102,7 @@ fn a_new_container_finds_what_it_has_synced() {
 }
 
 #[test]
-fn a_new_task_and_its_heir_find_what_they_have_synced() {
+fn new_task_and_replacement_keep_synced_data() {
     on_each_file_system(|agent| {
         let create = ["service", "create", "--name=db", "--restart-delay=0s"];
         let rest = ["--stop-grace-period=1ms", "--mount=type=volume,target=/data", "busybox"];
@@ -114,9 +116,10 @@ fn a_new_task_and_its_heir_find_what_they_have_synced() {
     });
 }
 
-/// Between two runs: the end of a run has the whole disk written.
+/// Acts between restarts, because a container exit syncs the whole filesystem and would hide a
+/// missing fsync.
 #[test]
-fn what_was_ended_by_hand_stays_so() {
+fn manual_kill_and_removal_are_durable() {
     on_each_file_system(|agent| {
         for (end, left) in [(&["rm", "-f"][..], ""), (&["kill"], "web exited\n")] {
             agent.must(&[
@@ -128,8 +131,8 @@ fn what_was_ended_by_hand_stays_so() {
                 "false",
             ]);
             let count = || agent.must(&["inspect", "-f", "{{.RestartCount}}", "web"]);
-            until("its waits are long", count, |count| count.trim().parse::<u8>().unwrap() >= 4);
-            until("it waits", || listed(agent), |listed| listed == "web restarting\n");
+            until("the restart backoff has grown", count, |count| count.trim().parse::<u8>().unwrap() >= 4);
+            until("the container is waiting to restart", || listed(agent), |listed| listed == "web restarting\n");
             sync(agent);
             agent.must(&[end, &["web"]].concat());
             agent.cut_power();
@@ -139,7 +142,7 @@ fn what_was_ended_by_hand_stays_so() {
 }
 
 #[test]
-fn a_job_that_is_done_does_not_run_again() {
+fn completed_job_is_not_rerun() {
     on_each_file_system(|agent| {
         agent.must(&["run", "-d", "--name=job", "--restart=on-failure", "busybox", "sleep", "1"]);
         agent.must(&["wait", "job"]);
@@ -151,7 +154,7 @@ fn a_job_that_is_done_does_not_run_again() {
 }
 
 #[test]
-fn what_the_disk_has_no_room_for_is_warned_of() {
+fn warns_when_full_disk_prevents_saving_state() {
     let _turn = turn();
     if skip() {
         return;
@@ -162,7 +165,7 @@ fn what_the_disk_has_no_room_for_is_warned_of() {
     agent.import_busybox();
     let id = agent.must(&["create", "--name=web", "--restart=unless-stopped", "busybox", "true"]);
     assert_eq!(agent.ctl(&["update", "--pids-limit=9", "web"]).stderr, "");
-    // As one that has no room to grow.
+    // Truncate the record so that rewriting it needs new disk space.
     fs::write(agent.dir().join("data/containers").join(id.trim()), "").unwrap();
     let filler = agent.dir().join("data/filler");
     fs::write(&filler, vec![1; 48 << 20]).unwrap_err();
@@ -173,5 +176,5 @@ fn what_the_disk_has_no_room_for_is_warned_of() {
         assert!(warning.contains("a reboot would undo"), "{said:?}: {warning}");
     }
     fs::remove_file(filler).unwrap();
-    until("there is room", || agent.ctl(&["stop", "db"]).stderr, String::is_empty);
+    until("the warning stops once space is free", || agent.ctl(&["stop", "db"]).stderr, String::is_empty);
 }

@@ -1,4 +1,5 @@
-//! What has ended stays ended, and what a container has written is where it was.
+//! Tests that stopped containers stay stopped, and that container data survives crashes, restarts
+//! and updates.
 
 #![allow(clippy::unwrap_used)]
 
@@ -10,14 +11,14 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use shoal_tests::{Agent, Managers, Registry, skip, turn, until};
 
-/// An agent with a busybox image.
+/// Starts an agent with a busybox image.
 fn start() -> Agent {
     let agent = Agent::start();
     agent.import_busybox();
     agent
 }
 
-/// What the tasks of a service have said, in the order of their ends.
+/// Returns the service's log lines, sorted and without task prefixes.
 fn said(agent: &Agent, service: &str) -> Vec<String> {
     let output = agent.ctl(&["service", "logs", service]);
     let mut lines: Vec<String> = output
@@ -30,13 +31,13 @@ fn said(agent: &Agent, service: &str) -> Vec<String> {
     lines
 }
 
-/// Adds a line to a file of its image's and to one in a volume without a name, and says how many there
-/// are in each.
+/// Script that appends a line to one file in the writable layer and one in an anonymous volume,
+/// then prints both line counts.
 const COUNT: &str = "echo x >>/own; echo x >>/data/kept; \
                      echo own $(wc -l </own) volume $(wc -l </data/kept)";
 
 #[test]
-fn an_images_volumes_keep_their_places_and_a_mount_stands_for_one() {
+fn image_volumes_keep_mount_points_and_can_be_overridden() {
     let _turn = turn();
     if skip() {
         return;
@@ -56,16 +57,16 @@ fn an_images_volumes_keep_their_places_and_a_mount_stands_for_one() {
     agent.must(&["start", "-a", "eight"]);
     for _ in 0..4 {
         let shown = agent.must(&["start", "-a", "eight"]);
-        assert_eq!(shown.lines().collect::<Vec<_>>(), places, "each has what was written to it");
+        assert_eq!(shown.lines().collect::<Vec<_>>(), places, "each volume should keep its own data");
     }
     let own = agent.dir().join("data/volumes/named/_data/name");
-    assert_eq!(fs::read_to_string(own).unwrap(), "/v3\n", "it stands in the image's place");
+    assert_eq!(fs::read_to_string(own).unwrap(), "/v3\n", "the named volume should replace the image's volume");
     agent.must(&["rm", "-v", "eight"]);
     assert_eq!(agent.must(&["volume", "ls", "-q"]), "named\n");
 }
 
 #[test]
-fn a_restart_by_hand_is_one_start_whatever_the_policy() {
+fn manual_restart_does_not_trigger_restart_policy() {
     let _turn = turn();
     if skip() {
         return;
@@ -87,7 +88,7 @@ fn a_restart_by_hand_is_one_start_whatever_the_policy() {
     for _ in 0..15 {
         agent.must(&["restart", "web"]);
     }
-    // Whatever the policy had begun would have come up by now.
+    // Allow time for any automatic restart to happen.
     agent.must(&["run", "--rm", "busybox", "sleep", "0.5"]);
     let starts = agent.must(&["logs", "web"]);
     assert_eq!(starts.lines().count(), 16, "{starts}\n{}", agent.log());
@@ -97,28 +98,28 @@ fn a_restart_by_hand_is_one_start_whatever_the_policy() {
 }
 
 #[test]
-fn a_kill_ends_one_that_its_policy_is_starting() {
+fn kill_aborts_automatic_restart() {
     let _turn = turn();
     if skip() {
         return;
     }
     let agent = start();
     let command = "[ -e /ran ] && exec sleep 1000; touch /ran";
-    // They make a start take its time.
+    // Many volumes slow down the start.
     let volumes: Vec<String> = (0..1000).map(|number| format!("--volume=/v{number}")).collect();
     let mut run = vec!["run", "-d", "--name", "web", "--restart", "always"];
     run.extend(volumes.iter().map(String::as_str));
     agent.must(&[&run[..], &["busybox", "sh", "-c", command]].concat());
     let is_there = |log: &String| log.contains("to=\"CONTAINER_STATUS_RESTARTING");
-    until("it has ended", || agent.log(), is_there);
-    // The policy's first wait is over then.
+    until("the container has exited", || agent.log(), is_there);
+    // Wait out the first restart delay.
     std::thread::sleep(std::time::Duration::from_millis(150));
     agent.must(&["kill", "web"]);
     assert_eq!(agent.must(&["ps", "-q"]), "");
 }
 
 #[test]
-fn what_is_stopped_on_a_full_disk_stays_so_after_a_reboot() {
+fn container_stopped_on_full_disk_stays_stopped_after_reboot() {
     let _turn = turn();
     if skip() {
         return;
@@ -127,25 +128,25 @@ fn what_is_stopped_on_a_full_disk_stays_so_after_a_reboot() {
     agent.limit_data("48m");
     agent.restart();
     agent.import_busybox();
-    // Its end frees nothing.
+    // Truncate the generated /etc files so that stopping the container frees no space.
     let command =
         "for f in hosts hostname resolv.conf; do : >/etc/$f; done; echo ready; sleep 1000";
     let run = ["run", "-d", "--name", "web", "--restart", "unless-stopped"];
     agent.must(&[&run[..], &["busybox", "sh", "-c", command]].concat());
-    until("it is ready", || agent.must(&["logs", "web"]), |said| said == "ready\n");
+    until("the container is ready", || agent.must(&["logs", "web"]), |said| said == "ready\n");
     let filler = agent.dir().join("data/filler");
     fs::write(&filler, vec![1; 48 << 20]).unwrap_err();
     agent.must(&["stop", "-t", "0", "web"]);
     agent.end("-9");
     fs::remove_file(filler).unwrap();
     agent.reboot();
-    // Whatever the policy had begun would have come up by now.
+    // Allow time for any automatic restart to happen.
     agent.must(&["run", "--rm", "busybox", "sleep", "1"]);
     assert_eq!(agent.must(&["ps", "-q"]), "");
 }
 
 #[test]
-fn volumes_in_each_other_do_not_fill_the_disk() {
+fn nested_volumes_do_not_fill_disk() {
     let _turn = turn();
     if skip() {
         return;
@@ -154,7 +155,7 @@ fn volumes_in_each_other_do_not_fill_the_disk() {
     agent.limit_data("200m");
     agent.restart();
     agent.import_busybox();
-    // So many copies fit on the disk, but not beside what is to stay free.
+    // This many copies fit on the disk only by using the free space reserve.
     let free =
         Command::new("df").args(["-m", "--output=avail"]).arg(agent.dir().join("data")).output();
     let free = String::from_utf8(free.unwrap().stdout).unwrap();
@@ -171,7 +172,7 @@ fn volumes_in_each_other_do_not_fill_the_disk() {
 }
 
 #[test]
-fn what_ends_while_the_agent_is_killed_does_not_run_again() {
+fn container_that_exits_during_agent_crash_is_not_rerun() {
     let _turn = turn();
     if skip() {
         return;
@@ -189,24 +190,24 @@ fn what_ends_while_the_agent_is_killed_does_not_run_again() {
     let create = ["service", "create", "--detach", "--name", "jobs", "--mode", "replicated-job"];
     let options = ["--replicas", "10", "--restart-condition", "on-failure"];
     agent.must(&[&create[..], &options, &until_open("tasks")].concat());
-    until("all run", || said(&agent, "jobs").len(), |count| *count == 10);
+    until("all tasks are running", || said(&agent, "jobs").len(), |count| *count == 10);
     let run = agent.dir().join("run/containers");
     let exits = || fs::read_dir(&run).unwrap().count();
     for gate in ["single", "tasks"] {
         let (before, begin) = (exits(), Instant::now());
         fs::write(gates.join(gate), "").unwrap();
-        // In the moment when the runtime has forgotten how the first has ended.
+        // Kill the agent just after the runtime has deleted the first exit status.
         while exits() >= before && begin.elapsed() < Duration::from_secs(10) {
             std::thread::sleep(Duration::from_micros(100));
         }
         kill_process(Pid::from_raw(agent.pid().cast_signed()).unwrap(), Signal::KILL).unwrap();
         agent.end("-9");
         agent.restart();
-        until("the single ones have ended", exits, |count| *count <= 10);
+        until("the standalone containers have exited", exits, |count| *count <= 10);
     }
     let job = || agent.ctl(&["service", "ls", "--format", "api"]).stdout;
-    until("the job has ended", job, |text| text.contains("\"completed\": \"10\""));
-    until("all have ended", || agent.must(&["ps", "-q"]), String::is_empty);
+    until("the job has completed", job, |text| text.contains("\"completed\": \"10\""));
+    until("all containers have exited", || agent.must(&["ps", "-q"]), String::is_empty);
     for number in 0..10 {
         let name = format!("job{number}");
         assert_eq!(agent.must(&["logs", &name]), "once\n", "{name}: {}", agent.log());
@@ -218,7 +219,7 @@ fn what_ends_while_the_agent_is_killed_does_not_run_again() {
 }
 
 #[test]
-fn the_next_attempt_goes_on_with_what_the_last_has_written() {
+fn replacement_task_inherits_layer_and_volumes() {
     let _turn = turn();
     if skip() {
         return;
@@ -229,17 +230,17 @@ fn the_next_attempt_goes_on_with_what_the_last_has_written() {
     let args = [&["service", "create", "--name", "db", "--restart-delay", "0s"][..], &mount];
     agent.must(&[&args.concat()[..], &["busybox", "sh", "-c", &command]].concat());
     let first = ["own 1 volume 1", "own 2 volume 2", "own 3 volume 3"];
-    until("it has crashed twice", || said(&agent, "db"), |lines| lines == &first);
+    until("the task has crashed twice", || said(&agent, "db"), |lines| lines == &first);
 
     agent.reboot();
     let again = "own 4 volume 4".to_owned();
-    until("it has gone on after a reboot", || said(&agent, "db"), |lines| lines.contains(&again));
+    until("the task resumes with its data after the reboot", || said(&agent, "db"), |lines| lines.contains(&again));
     let shown = agent.must(&["service", "ps", "db"]);
     assert!(!shown.contains("started with"), "{shown}");
 
     agent.must(&["service", "update", "--args", &format!("sh -c '{COUNT}; sleep 1000'"), "db"]);
     let lines = said(&agent, "db");
-    assert!(lines.contains(&"own 1 volume 5".to_owned()), "another spec, the same data: {lines:?}");
+    assert!(lines.contains(&"own 1 volume 5".to_owned()), "the volume should survive a spec change: {lines:?}");
     let shown = agent.must(&["service", "ps", "db"]);
     assert!(!shown.contains("started with"), "{shown}");
 
@@ -250,12 +251,13 @@ fn the_next_attempt_goes_on_with_what_the_last_has_written() {
         names.arg(data.join("volumes")).arg(data.join("images/snapshots"));
         String::from_utf8(names.output().unwrap().stdout).unwrap()
     };
-    until("nothing of it is left", left, |text| {
+    until("the service's storage is removed", left, |text| {
         text.lines().all(|l| l.is_empty() || l.ends_with(':'))
     });
 }
 
-/// A service that says what it finds in its own files and in a volume without a name.
+/// Creates a service that, on each start, lists the files in its writable layer and its anonymous
+/// volume.
 fn make(agent: &Agent, name: &str, delay: &str, options: &[&str]) {
     let command = "echo start $(ls /data /keep 2>&1 | grep -v :); touch /data/kept; \
                    mkdir -p /keep; touch /keep/own; exec sleep 1000";
@@ -272,7 +274,7 @@ fn pid_of_task(agent: &Agent, name: &str) -> String {
     tasks.as_array().unwrap().iter().find(runs).unwrap()["status"]["pid"].to_string()
 }
 
-/// Ends the container of the service as a crash does.
+/// Simulates a crash by sending SIGKILL to the service's container.
 fn crash(agent: &Agent, name: &str) {
     let pid = pid_of_task(agent, name);
     assert!(Command::new("kill").args(["-9", &pid]).status().unwrap().success());
@@ -281,11 +283,11 @@ fn crash(agent: &Agent, name: &str) {
 fn waits_for(agent: &Agent, name: &str, words: &str, times: usize) {
     let found = || said(agent, name);
     let is = |lines: &Vec<String>| lines.iter().filter(|line| *line == words).count() == times;
-    until(&format!("{name} says {words:?} {times} times"), found, is);
+    until(&format!("{name} logs {words:?} {times} times"), found, is);
 }
 
 #[test]
-fn an_agent_that_is_out_of_descriptors_for_a_while_loses_nothing() {
+fn temporary_fd_exhaustion_loses_no_data() {
     let _turn = turn();
     if skip() {
         return;
@@ -300,44 +302,44 @@ fn an_agent_that_is_out_of_descriptors_for_a_while_loses_nothing() {
     };
     limit("3");
     assert!(Command::new("kill").args(["-9", &pid]).status().unwrap().success());
-    until("it has felt that", || agent.log(), |log| log.matches("Too many open").count() > 5);
+    until("the agent runs out of file descriptors", || agent.log(), |log| log.matches("Too many open").count() > 5);
     limit("4096");
     waits_for(&agent, "db", "start kept own", 1);
 }
 
 #[test]
-fn attempts_that_come_to_nothing_lose_nothing_of_the_last_that_ran() {
+fn tasks_that_never_start_preserve_previous_data() {
     let _turn = turn();
     if skip() {
         return;
     }
     let agent = start();
-    // Changed again before the first change has come to anything.
+    // Update again before the first update takes effect.
     make(&agent, "twice", "300ms", &[]);
     agent.must(&["service", "update", "-d", "-q", "-e", "A=1", "twice"]);
     agent.must(&["service", "update", "-q", "-e", "A=2", "twice"]);
     let lines = said(&agent, "twice");
     assert!(lines.len() > 1 && lines[1..].iter().all(|line| line == "start kept"), "{lines:?}");
 
-    // An image that can't be had, and back again.
+    // Update to an unavailable image, then roll back.
     make(&agent, "back", "300ms", &[]);
     agent.must(&["service", "update", "-d", "-q", "--image", "127.0.0.1:5999/no:such", "back"]);
     agent.must(&["service", "rollback", "-q", "back"]);
     crash(&agent, "back");
     waits_for(&agent, "back", "start kept own", 1);
 
-    // So many attempts that the managers forget the first of them.
+    // Fail often enough for the first task to drop out of the task history.
     let tasks = || agent.must(&["service", "ps", "-q", "gone"]).lines().count();
     make(&agent, "gone", "10ms", &[]);
     agent.must(&["service", "update", "-d", "-q", "--image", "127.0.0.1:5999/no:such", "gone"]);
     crash(&agent, "gone");
-    until("six have been tried", tasks, |count| *count > 6);
+    until("more than six tasks have been created", tasks, |count| *count > 6);
     agent.must(&["service", "update", "-q", "--image", "busybox", "gone"]);
     waits_for(&agent, "gone", "start kept own", 1);
 }
 
 #[test]
-fn volumes_of_a_service_that_is_about_to_go_on_are_in_use() {
+fn volumes_stay_in_use_during_restart_delay() {
     let _turn = turn();
     if skip() {
         return;
@@ -352,7 +354,7 @@ fn volumes_of_a_service_that_is_about_to_go_on_are_in_use() {
 }
 
 #[test]
-fn what_was_begun_with_a_container_is_finished_by_the_next_agent() {
+fn interrupted_stop_and_restart_resume_after_agent_crash() {
     let _turn = turn();
     if skip() {
         return;
@@ -374,7 +376,7 @@ fn what_was_begun_with_a_container_is_finished_by_the_next_agent() {
         let mut command = Command::new(shoal_tests::binary("ctl"));
         command.args(["--host", &socket]).args(words).spawn().unwrap()
     };
-    // Each is in the middle of its grace time when the agent is killed.
+    // Kill the agent while both containers are in their grace period.
     let mut asked = [ctl(&["stop", "-t", "2", "stops"]), ctl(&["restart", "-t", "2", "again"])];
     agent.must(&["run", "--rm", "busybox", "sleep", "0.5"]);
     agent.end("-9");
@@ -392,23 +394,24 @@ fn what_was_begun_with_a_container_is_finished_by_the_next_agent() {
         names.sort();
         names
     };
-    until("one is down", names, |names| !names.contains(&"stops".to_owned()));
-    until("the other is up", names, |names| names.contains(&"again".to_owned()));
-    // One that is between two runs, and one that is sent its stop signal, have ended for good.
+    until("the interrupted stop completes", names, |names| !names.contains(&"stops".to_owned()));
+    until("the interrupted restart completes", names, |names| names.contains(&"again".to_owned()));
+    // Killing a container between restarts, or sending it its stop signal, stops it permanently.
     agent.must(&["kill", "crashes"]);
     agent.must(&["kill", "-s", "TERM", "killed"]);
-    until("nobody else is up", names, |names| names == &["again"]);
+    until("only the restarted container is running", names, |names| names == &["again"]);
 }
 
-/// What the service's container finds that has started last, once there have been so many starts.
+/// Waits until the service has started `starts` times and returns the file listing of the latest
+/// start.
 fn found_at_start(agent: &Agent, name: &str, starts: usize) -> String {
     let logs = || agent.ctl(&["service", "logs", "--raw", name]).stdout;
-    let logs = until("it has started", logs, |logs| logs.lines().count() >= starts);
+    let logs = until("the task has started", logs, |logs| logs.lines().count() >= starts);
     logs.lines().last().unwrap().to_owned()
 }
 
 #[test]
-fn what_has_started_first_and_failed_leaves_the_files_to_the_one_that_ran_on() {
+fn failed_start_first_update_leaves_data_with_old_task() {
     let _turn = turn();
     if skip() {
         return;
@@ -419,18 +422,18 @@ fn what_has_started_first_and_failed_leaves_the_files_to_the_one_that_ran_on() {
     let check = ["--health-cmd", "false", "--health-interval", "100ms", "--health-retries", "1"];
     let other = ["service", "update", "-q", "--args", "sleep 1000"];
     assert_ne!(agent.ctl(&[&other[..], &check, &["db"]].concat()).code, 0);
-    until("one is left", || agent.must(&["ps", "-q"]).lines().count(), |count| *count == 1);
+    until("one container remains", || agent.must(&["ps", "-q"]).lines().count(), |count| *count == 1);
     for starts in [2, 3] {
         crash(&agent, "db");
         assert_eq!(found_at_start(&agent, "db", starts), "start kept own");
-        until("it runs", || agent.must(&["service", "ls"]), |list| list.contains("1/1"));
+        until("the task is running", || agent.must(&["service", "ls"]), |list| list.contains("1/1"));
     }
     let state = agent.must(&["service", "inspect", "-f", "{{.UpdateStatus.State}}", "db"]);
-    assert_eq!(state, "rollback_completed\n", "a crash begins no update");
+    assert_eq!(state, "rollback_completed\n", "a crash should not start an update");
 }
 
 #[test]
-fn a_task_that_starts_first_has_the_volumes_and_a_rollback_goes_back_to_the_layer() {
+fn start_first_shares_volumes_and_rollback_restores_layer() {
     let _turn = turn();
     if skip() {
         return;
@@ -442,17 +445,17 @@ fn a_task_that_starts_first_has_the_volumes_and_a_rollback_goes_back_to_the_laye
         agent.must(&[&["service", "update", "-q"][..], options, &["db"]].concat());
     };
     let until_one_runs = || {
-        until("it runs", || agent.must(&["service", "ls"]), |list| list.contains("1/1"));
-        until("one is left", || agent.must(&["ps", "-q"]).lines().count(), |count| *count == 1);
+        until("the task is running", || agent.must(&["service", "ls"]), |list| list.contains("1/1"));
+        until("one container remains", || agent.must(&["ps", "-q"]).lines().count(), |count| *count == 1);
     };
     let until_back = |starts: usize| {
         assert_eq!(found_at_start(&agent, "db", starts), "start kept own");
         let state = || agent.must(&["service", "inspect", "-f", "{{.UpdateStatus.State}}", "db"]);
-        until("it is back", state, |state| state == "rollback_completed\n");
+        until("the rollback completes", state, |state| state == "rollback_completed\n");
     };
     update(&["--rollback-monitor", "100ms"]);
 
-    // It takes over, and fails while it is watched.
+    // The new task takes over and then fails during the monitor period.
     update(&["-d", "--update-monitor", "1h", "-e", "A=1"]);
     assert_eq!(found_at_start(&agent, "db", 2), "start kept");
     until_one_runs();
@@ -461,7 +464,7 @@ fn a_task_that_starts_first_has_the_volumes_and_a_rollback_goes_back_to_the_laye
     crash(&agent, "db");
     until_back(3);
 
-    // The old one crashes while the new one has yet to become healthy, which it never does.
+    // The old task crashes while the update waits for a new task that never becomes healthy.
     update(&["-d", "--health-cmd", "false", "--health-start-period", "1h"]);
     assert_eq!(found_at_start(&agent, "db", 4), "start kept");
     crash(&agent, "db");
@@ -469,7 +472,8 @@ fn a_task_that_starts_first_has_the_volumes_and_a_rollback_goes_back_to_the_laye
     agent.must(&["service", "rollback", "-q", "db"]);
     until_back(5);
 
-    // One that is complete is not undone: its files are the slot's.
+    // Once an update completes, its storage belongs to the slot, and a rollback does not restore
+    // the old layer.
     update(&[
         "--update-monitor",
         "100ms",
@@ -481,7 +485,7 @@ fn a_task_that_starts_first_has_the_volumes_and_a_rollback_goes_back_to_the_laye
     agent.must(&["service", "rollback", "-q", "db"]);
     waits_for(&agent, "db", "start kept new", 1);
 
-    // It outlives the task that it was made for, and goes with the last.
+    // The volume outlives the task it was created for and is removed with the last task.
     let volumes = agent.must(&["volume", "ls", "-q"]);
     (0..7).for_each(|_| update(&["--force", "--update-monitor", "0s"]));
     agent.must(&["volume", "prune", "-f"]);
@@ -489,11 +493,11 @@ fn a_task_that_starts_first_has_the_volumes_and_a_rollback_goes_back_to_the_laye
     assert_eq!(agent.must(&["exec", "db.1", "ls", "/data"]), "kept\nnew\n");
     agent.must(&["service", "rm", "db"]);
     let left = || fs::read_dir(agent.dir().join("data/volumes")).unwrap().count();
-    until("nothing of it is left", left, |count| *count == 0);
+    until("the service's storage is removed", left, |count| *count == 0);
 }
 
 #[test]
-fn the_next_attempt_stays_on_its_node_with_its_images_volumes_while_it_can() {
+fn replacement_prefers_node_with_its_image_volumes() {
     let _turn = turn();
     if skip() {
         return;
@@ -506,12 +510,12 @@ fn the_next_attempt_stays_on_its_node_with_its_images_volumes_while_it_can() {
         let usual = ["--restart-delay", "0s", "--stop-grace-period", "0s", "--name", name];
         manager.must(&[&["service", "create", "-q"][..], &usual, rest].concat());
     };
-    let has_said = |lines: &[&str]| until("it counts", || said(manager, "db"), |all| all == lines);
+    let has_said = |lines: &[&str]| until("the task logs the expected counts", || said(manager, "db"), |all| all == lines);
     create("db", &["db", "sh", "-c", &format!("{COUNT}; exec sleep 1000")]);
     has_said(&["own 1 volume 1"]);
     let shown = manager.must(&["service", "ps", "--format", "{{.Node}} {{.ID}}", "db"]);
     let (node, task) = shown.trim().split_once(' ').unwrap();
-    // A new task would go to the other.
+    // Load this node so that a new task would be scheduled on the other node.
     let beside = format!("--constraint=node.hostname=={node}");
     create("crowd", &["--replicas", "2", &beside, "busybox", "sleep", "1000"]);
     manager.must(&["kill", task]);
@@ -519,13 +523,13 @@ fn the_next_attempt_stays_on_its_node_with_its_images_volumes_while_it_can() {
 
     manager.must(&["node", "update", "--availability", "drain", node]);
     let tasks = || manager.must(&["service", "ps", "db"]);
-    until("it begins afresh", tasks, |all| {
+    until("the task starts with a new writable layer", tasks, |all| {
         all.contains(&format!("empty anonymous volumes; the previous data is on {node}"))
     });
 }
 
 #[test]
-fn a_rollback_goes_back_to_the_node_that_has_the_files() {
+fn rollback_returns_to_node_with_data() {
     let _turn = turn();
     if skip() {
         return;
@@ -542,7 +546,7 @@ fn a_rollback_goes_back_to_the_node_that_has_the_files() {
 }
 
 #[test]
-fn a_global_service_finds_its_files_after_a_drain() {
+fn global_service_keeps_data_across_drain() {
     let _turn = turn();
     if skip() {
         return;
@@ -551,13 +555,13 @@ fn a_global_service_finds_its_files_after_a_drain() {
     make(&agent, "each", "100ms", &["--mode", "global"]);
     let node = agent.must(&["node", "ls", "-q"]);
     agent.must(&["node", "update", "--availability", "drain", node.trim()]);
-    until("it has stopped", || agent.must(&["ps", "-q"]), String::is_empty);
+    until("the task has stopped", || agent.must(&["ps", "-q"]), String::is_empty);
     agent.must(&["node", "update", "--availability", "active", node.trim()]);
     assert_eq!(found_at_start(&agent, "each", 2), "start kept own");
 }
 
 #[test]
-fn a_task_that_is_late_goes_on_from_one_that_has_stood_in_and_crashed() {
+fn delayed_task_inherits_from_crashed_interim_task() {
     let _turn = turn();
     if skip() {
         return;
@@ -567,9 +571,9 @@ fn a_task_that_is_late_goes_on_from_one_that_has_stood_in_and_crashed() {
     agent.must(&["service", "update", "-d", "--constraint-add", "node.labels.x==1", "db"]);
     crash(&agent, "db");
     assert_eq!(found_at_start(&agent, "db", 2), "start kept own");
-    until("it runs", || agent.must(&["service", "ls"]), |list| list.contains("1/1"));
+    until("the task is running", || agent.must(&["service", "ls"]), |list| list.contains("1/1"));
     crash(&agent, "db");
-    until("it has ended", || agent.must(&["service", "ls"]), |list| list.contains("0/1"));
+    until("the container has exited", || agent.must(&["service", "ls"]), |list| list.contains("0/1"));
     let node = agent.must(&["node", "ls", "-q"]);
     agent.must(&["node", "update", "--label-add", "x=1", node.trim()]);
     let found = found_at_start(&agent, "db", 3);
@@ -577,7 +581,7 @@ fn a_task_that_is_late_goes_on_from_one_that_has_stood_in_and_crashed() {
 }
 
 #[test]
-fn one_that_starts_first_and_late_has_the_volumes_of_the_last_that_has_stood_in() {
+fn delayed_start_first_task_inherits_from_last_interim_task() {
     let _turn = turn();
     if skip() {
         return;
@@ -586,12 +590,12 @@ fn one_that_starts_first_and_late_has_the_volumes_of_the_last_that_has_stood_in(
     make(&agent, "db", "10ms", &["--update-order", "start-first"]);
     agent.must(&["service", "update", "-d", "--constraint-add", "node.labels.x==1", "db"]);
     let running = || agent.must(&["ps", "-q"]);
-    // More often than the managers keep tasks.
+    // Crash more times than the task history limit.
     for _ in 0..7 {
         let before = running();
         crash(&agent, "db");
-        until("another runs", running, |now| !now.is_empty() && *now != before);
-        until("it is known", || agent.must(&["service", "ls"]), |list| list.contains("1/1"));
+        until("a replacement container is running", running, |now| !now.is_empty() && *now != before);
+        until("the manager sees the task running", || agent.must(&["service", "ls"]), |list| list.contains("1/1"));
     }
     let node = agent.must(&["node", "ls", "-q"]);
     agent.must(&["node", "update", "--label-add", "x=1", node.trim()]);
@@ -599,7 +603,7 @@ fn one_that_starts_first_and_late_has_the_volumes_of_the_last_that_has_stood_in(
 }
 
 #[test]
-fn volumes_without_a_name_are_in_use_while_their_slot_has_no_container() {
+fn anonymous_volumes_stay_in_use_while_slot_is_empty() {
     let _turn = turn();
     if skip() {
         return;
@@ -613,7 +617,7 @@ fn volumes_without_a_name_are_in_use_while_their_slot_has_no_container() {
 }
 
 #[test]
-fn the_files_of_a_task_that_nothing_follows_can_be_copied_until_its_service_goes() {
+fn completed_task_files_remain_until_service_removal() {
     let _turn = turn();
     if skip() {
         return;
@@ -622,7 +626,7 @@ fn the_files_of_a_task_that_nothing_follows_can_be_copied_until_its_service_goes
     let create = ["service", "create", "-d", "--name", "once", "--restart-condition", "none"];
     agent.must(&[&create[..], &["busybox", "sh", "-c", "echo result >/out"]].concat());
     until(
-        "it has ended",
+        "the container has exited",
         || agent.must(&["service", "ps", "once"]),
         |all| all.contains("Complete"),
     );
@@ -633,7 +637,7 @@ fn the_files_of_a_task_that_nothing_follows_can_be_copied_until_its_service_goes
 }
 
 #[test]
-fn a_container_is_not_ill_for_having_stood_still() {
+fn pause_does_not_fail_health_check() {
     let _turn = turn();
     if skip() {
         return;
@@ -645,17 +649,17 @@ fn a_container_is_not_ill_for_having_stood_still() {
     );
     let results =
         || agent.must(&["inspect", "-f", "{{range .State.Health.Log}}{{.ExitCode}}{{end}}", "box"]);
-    until("it has been checked", results, |codes| codes.contains('0'));
+    until("a health check has passed", results, |codes| codes.contains('0'));
     agent.must(&["pause", "box"]);
     std::thread::sleep(std::time::Duration::from_secs(5));
     let before = results();
     agent.must(&["unpause", "box"]);
-    let after = until("it has been checked again", results, |codes| *codes != before);
+    let after = until("another health check has finished", results, |codes| *codes != before);
     assert!(after.trim().bytes().all(|code| code == b'0'), "{after}");
 }
 
 #[test]
-fn a_services_long_lines_are_shown() {
+fn service_logs_include_long_lines() {
     let _turn = turn();
     if skip() {
         return;
@@ -665,13 +669,13 @@ fn a_services_long_lines_are_shown() {
                    echo last; exec sleep 1000";
     agent.must(&["service", "create", "-q", "--name", "long", "busybox", "sh", "-c", command]);
     let last = || agent.must(&["logs", "--tail", "1", "long.1"]) == "last\n";
-    until("all is written", last, |is| *is);
+    until("all lines are logged", last, |is| *is);
     let logs = agent.must(&["service", "logs", "--raw", "long"]);
     assert_eq!((logs.lines().count(), logs.len()), (256, 250 * 22_001 + 5 * 1_000_001 + 5));
 }
 
 #[test]
-fn a_job_that_was_done_out_of_reach_is_not_done_again_there() {
+fn job_completed_during_partition_is_not_rerun_on_same_node() {
     let _turn = turn();
     if skip() {
         return;
@@ -684,19 +688,19 @@ fn a_job_that_was_done_out_of_reach_is_not_done_again_there() {
         ["--restart-delay=0s", "--constraint=node.role==worker", "busybox", "sh", "-c", script];
     manager.must(&[&create[..], &rest].concat());
     let tasks = || manager.must(&["service", "ps", "--format", "{{.CurrentState}}", "job"]);
-    until("it runs", tasks, |all| all.contains("Running"));
+    until("the task is running", tasks, |all| all.contains("Running"));
     cluster.switch.plug(2, false);
-    // It may end with its container.
+    // The exec may be killed when its container exits.
     let _ = worker.ctl(&["exec", worker.must(&["ps", "-q"]).trim(), "touch", "/go"]);
-    until("another waits", tasks, |all| all.contains("Pending"));
+    until("a replacement task is pending", tasks, |all| all.contains("Pending"));
     cluster.switch.plug(2, true);
     let is_over = |line: &str| line.starts_with("Complete") || line.starts_with("Shutdown");
-    until("both are over", tasks, |all| all.lines().all(is_over));
+    until("both tasks have terminated", tasks, |all| all.lines().all(is_over));
     assert_eq!(said(manager, "job"), ["ran"]);
 }
 
 #[test]
-fn a_refused_task_leaves_only_volumes_that_it_has_not_run_with() {
+fn rejected_task_changes_node_only_if_volumes_are_unused() {
     let _turn = turn();
     if skip() {
         return;
@@ -708,7 +712,7 @@ fn a_refused_task_leaves_only_volumes_that_it_has_not_run_with() {
     fs::create_dir(&source).unwrap();
     make(manager, "db", "100ms", &[&mount]);
     until(
-        "it has written",
+        "the task has written its files",
         || manager.ctl(&["exec", "db.1", "ls", "/keep/own"]),
         |ls| ls.code == 0,
     );
@@ -718,7 +722,7 @@ fn a_refused_task_leaves_only_volumes_that_it_has_not_run_with() {
     let nodes = |name| {
         let list =
             || manager.must(&["service", "ps", "--format", "{{.Node}} {{.CurrentState}}", name]);
-        let tasks = until("it is refused", list, |tasks| tasks.matches("Rejected").count() >= 4);
+        let tasks = until("at least four tasks are rejected", list, |tasks| tasks.matches("Rejected").count() >= 4);
         ["m1 ", "w1 "].iter().filter(|node| tasks.contains(**node)).count()
     };
     assert_eq!((nodes("db"), nodes("new")), (1, 2));

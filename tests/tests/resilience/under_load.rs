@@ -1,4 +1,4 @@
-//! Clients that ask all the time while agents start anew, and while a node dies.
+//! Tests continuous client traffic during agent restarts and a node failure.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
@@ -9,14 +9,14 @@ use shoal_tests::client::{self, Client, Failure, Manner, Seen};
 use shoal_tests::connectivity::{get, running};
 use shoal_tests::{Agent, Managers, skip, turn, until};
 
-/// More than the clients read while they pause.
+/// Number of lines to stream, enough to outlast the period in which the clients read slowly.
 const LINES: u64 = 6_000_000;
-/// After it a node is down, unless it is told otherwise; milliseconds.
+/// Default time in milliseconds after which an unresponsive node is marked down.
 const DOWN_AFTER: u64 = 3000;
-/// For a look, and for telling all nodes.
+/// Allowance in milliseconds for polling and for notifying all nodes.
 const SLACK: u64 = 2000;
 
-/// HTTP on connections that stay open.
+/// Script for an HTTP server with keep-alive.
 const SERVE: &str = "cat > /serve <<'END'\n\
      cr=$(printf '\\r')\n\
      while read -r line; do\n\
@@ -26,14 +26,14 @@ const SERVE: &str = "cat > /serve <<'END'\n\
      exec nc -ll -p 8080 -e sh /serve\n";
 
 #[test]
-fn agents_that_start_anew_cost_no_connection() {
+fn agent_restarts_drop_no_connections() {
     let _turn = turn();
     if skip() {
         return;
     }
     let mut cluster = Managers::start(1, 2);
     let manager = &cluster.managers[0];
-    // Only the agents are away: their nodes are not to be given up.
+    // Keep nodes from being marked down while their agents restart.
     manager.must(&["cluster", "update", "--node-down-after", "30s"]);
     manager.must(&["node", "update", "--label-add", "web=yes", "w1"]);
     let create = ["service", "create", "--name", "web", "-p", "8080:8080", "-p", "8081:8081"];
@@ -50,13 +50,13 @@ fn agents_that_start_anew_cost_no_connection() {
         until("the port is open", || get(&outside, &url), Option::is_some);
         kept.push(Client::start(&outside, &format!("{address}:8080"), Manner::Kept));
         lines.push(Client::start(&outside, &format!("{address}:8081"), Manner::Lines));
-        // Not led by the kernel, but carried by the node's proxy.
+        // Loopback connections use the node's proxy instead of DNAT.
         kept.push(Client::start(&agent.host, "127.0.0.1:8080", Manner::Kept));
     }
     thread::sleep(Duration::from_secs(1));
     let away = Duration::from_millis(500);
     for signal in ["-9", "-TERM"] {
-        // The node that runs the task, and one that only leads there.
+        // Restart the worker that runs the task and the worker that only forwards to it.
         for worker in &mut cluster.workers {
             worker.end(signal);
             thread::sleep(away);
@@ -72,14 +72,14 @@ fn agents_that_start_anew_cost_no_connection() {
         assert_eq!((seen.connections, seen.closed), (1, 0), "{seen:?}");
     }
     for seen in lines.into_iter().map(Client::stop) {
-        assert_eq!(seen.requests, LINES, "all lines");
+        assert_eq!(seen.requests, LINES, "all lines should arrive");
     }
-    assert_eq!(running(&cluster, "web"), before, "the same task");
+    assert_eq!(running(&cluster, "web"), before, "the task should not have been replaced");
     cluster.managers[0].must(&["service", "rm", "web"]);
 }
 
 #[test]
-fn an_agent_that_stays_away_costs_no_connection() {
+fn long_agent_outage_drops_no_connections() {
     let _turn = turn();
     if skip() {
         return;
@@ -94,12 +94,12 @@ fn an_agent_that_stays_away_costs_no_connection() {
     let mut clients = Vec::new();
     for agent in [manager, &cluster.workers[1]] {
         let asked = format!("{}:8080/", agent.host.address());
-        until("it is open", || get(&outside, &format!("http://{asked}")), Option::is_some);
+        until("the port is open", || get(&outside, &format!("http://{asked}")), Option::is_some);
         clients.push(Client::start(&outside, &asked, Manner::Kept));
     }
     cluster.workers[0].end("-9");
     let state = || cluster.nodes(&cluster.managers[0])["w1"].state.clone();
-    until("it is known to be down", state, |state| state == "DOWN");
+    until("the node is marked down", state, |state| state == "DOWN");
     thread::sleep(Duration::from_secs(3));
     for seen in clients.into_iter().map(Client::stop) {
         assert!(seen.requests > 300, "{seen:?}");
@@ -111,7 +111,7 @@ fn an_agent_that_stays_away_costs_no_connection() {
 }
 
 #[test]
-fn a_node_that_dies_costs_its_own_connections_until_it_is_known() {
+fn node_failure_affects_requests_only_until_detected() {
     let _turn = turn();
     if skip() {
         return;
@@ -135,7 +135,7 @@ fn a_node_that_dies_costs_its_own_connections_until_it_is_known() {
     assert!(places.keys().eq(["w1", "w2", "w3"]), "{places:?}");
     let outside = cluster.switch.host(9);
     let asked = |agent: &Agent| format!("{}:8080/health", agent.host.address());
-    // The manager leads to all three; the worker to its own task alone.
+    // The manager balances across all three tasks. A worker uses only its local task.
     let url = format!("http://{}", asked(manager));
     until("the port is open", || get(&outside, &url), Option::is_some);
     let by_all: Vec<Client> =
@@ -143,7 +143,7 @@ fn a_node_that_dies_costs_its_own_connections_until_it_is_known() {
     let by_own = Client::start(&outside, &asked(&cluster.workers[0]), Manner::Anew);
     let patient: Vec<Client> =
         (0..3).map(|_| Client::start(&outside, &asked(manager), Manner::Patient)).collect();
-    // Two of them to each node.
+    // Two keep-alive connections per worker.
     let open = format!("{}:8081/", manager.host.address());
     until("the other port is open", || get(&outside, &format!("http://{open}")), Option::is_some);
     let kept: Vec<Client> = (0..6).map(|_| Client::start(&outside, &open, Manner::Kept)).collect();
@@ -153,11 +153,11 @@ fn a_node_that_dies_costs_its_own_connections_until_it_is_known() {
     cluster.switch.plug(4, false);
     let cut = client::now();
     let state = || cluster.nodes(manager)["w3"].state.clone();
-    until("it is known to be down", state, |state| state != "READY");
+    until("the node is marked down", state, |state| state != "READY");
     let known = client::now();
-    assert!(known - pulled <= DOWN_AFTER + SLACK, "known after {} ms", known - pulled);
+    assert!(known - pulled <= DOWN_AFTER + SLACK, "detected after {} ms", known - pulled);
     let others = || running(&cluster, "load_web");
-    until("its task is another node's", others, |places| !places.contains_key("w3"));
+    until("the task is rescheduled", others, |places| !places.contains_key("w3"));
     thread::sleep(Duration::from_secs(2));
 
     let mut failed: Vec<Failure> = Vec::new();
@@ -166,19 +166,20 @@ fn a_node_that_dies_costs_its_own_connections_until_it_is_known() {
         failed.extend(seen.failed);
     }
     let late = known + SLACK / 4;
-    println!("known after {} ms; {} requests failed", known - pulled, failed.len());
-    // A request that is under way when the cable is pulled began up to a second before.
+    println!("detected after {} ms; {} requests failed", known - pulled, failed.len());
+    // A request in flight at the disconnection may have started up to a second earlier.
     let is_allowed = |one: &Failure| (pulled - 1000..late).contains(&one.began);
     assert!(failed.iter().all(is_allowed), "from {pulled} until {late}: {failed:?}");
     let seen = by_own.stop();
     assert!(seen.requests > 100, "{seen:?}");
-    // Who waits is served by another node as soon as it is known; only an answer under way is lost.
+    // Clients that keep waiting are served by another node once the failure is detected. Only
+    // in-flight responses are lost.
     let patient: Vec<Seen> = patient.into_iter().map(Client::end).collect();
     let kept: Vec<Seen> = kept.into_iter().map(Client::end).collect();
     for seen in patient.iter().chain(&kept) {
-        assert!(seen.failed.iter().all(|one| one.began < cut), "cut at {cut}: {seen:?}");
+        assert!(seen.failed.iter().all(|one| one.began < cut), "disconnected at {cut}: {seen:?}");
     }
-    // An open connection is over then, and its client is told.
+    // Established connections to the dead node are closed, so their clients notice.
     let over = kept.iter().filter(|seen| seen.closed + seen.failed.len() as u64 > 0);
     assert!((1..=4).contains(&over.count()), "{kept:?}");
     cluster.switch.plug(4, true);

@@ -1,4 +1,4 @@
-//! `ctl build`, and stacks whose images are built when they are deployed.
+//! Tests for `ctl build` and for stacks that build their images on deploy.
 
 #![allow(clippy::unwrap_used)]
 
@@ -18,7 +18,7 @@ fn write(folder: &Path, files: &[(&str, &str)]) {
     }
 }
 
-/// A host with busybox, and a folder for contexts.
+/// Starts an agent with busybox and creates a directory for build contexts.
 fn workshop() -> (Agent, PathBuf) {
     let agent = Agent::start();
     agent.import_busybox();
@@ -27,7 +27,7 @@ fn workshop() -> (Agent, PathBuf) {
     (agent, folder)
 }
 
-/// `ctl` with that on its standard input.
+/// Runs `ctl` with `input` on stdin.
 fn with_input(agent: &Agent, args: &[&str], input: &[u8]) -> Output {
     let mut ctl = spawn(agent, args);
     ctl.stdin.take().unwrap().write_all(input).unwrap();
@@ -55,7 +55,7 @@ CMD [\"cat\", \"/list\"]
 ";
 
 #[test]
-fn a_folder_an_archive_and_a_lone_dockerfile_are_built() {
+fn builds_from_directory_archive_and_stdin_dockerfile() {
     let _turn = turn();
     if skip() {
         return;
@@ -79,7 +79,8 @@ fn a_folder_an_archive_and_a_lone_dockerfile_are_built() {
         (fs::read_to_string(&id).unwrap().as_str(), "")
     );
 
-    // An agent that can't see the folder is sent what it may see of it: who it talks to here is another process.
+    // A remote agent cannot read the directory, so the client uploads the files that are not
+    // ignored. A proxy process makes the agent appear remote.
     let far = agent.from_afar().address;
     agent.must(&["--host", &far, "build", "-t", "far", "--build-arg", "VERSION=2", at]);
     assert_eq!(agent.must(&["run", "--rm", "far"]), "a\n2\n");
@@ -102,7 +103,7 @@ fn a_folder_an_archive_and_a_lone_dockerfile_are_built() {
 }
 
 #[test]
-fn a_build_that_fails_shows_where_and_one_that_is_stopped_leaves_nothing() {
+fn failed_build_shows_location_and_cancelled_build_cleans_up() {
     let _turn = turn();
     if skip() {
         return;
@@ -122,7 +123,7 @@ fn a_build_that_fails_shows_where_and_one_that_is_stopped_leaves_nothing() {
     assert!(wrong.code == 1 && wrong.stderr.contains("Dockerfile:2:1: "), "{wrong:#?}");
     let wrong = format!("FROM busybox\n{}", "RUM a command that is not there\n".repeat(200));
     let wrong = with_input(&agent, &["build", "-"], wrong.as_bytes());
-    assert!(wrong.stderr.contains("Dockerfile:2:1: "), "so much is told, too: {wrong:#?}");
+    assert!(wrong.stderr.contains("Dockerfile:2:1: "), "a long error list should still be reported: {wrong:#?}");
     let checked = with_input(&agent, &["build", "--check", "-"], b"FROM busybox\nCMD ls\n");
     assert!(checked.code == 1 && checked.stdout.contains("JSONArgsRecommended"), "{checked:#?}");
 
@@ -134,7 +135,7 @@ fn a_build_that_fails_shows_where_and_one_that_is_stopped_leaves_nothing() {
     assert!(Command::new("kill").args(["-INT", &pid]).status().unwrap().success());
     let ended = build.wait_with_output().unwrap();
     assert_eq!(ended.status.code(), Some(130), "{ended:#?}");
-    until("nothing is left of it", containers, |count| *count == 0);
+    until("the build container is removed", containers, |count| *count == 0);
 }
 
 const STACK: &str = "
@@ -154,12 +155,13 @@ services:
 secrets: {word: {file: ./word}}
 ";
 
-/// Which tasks run, by their names.
+/// Returns the IDs of running tasks, keyed by task name.
 fn tasks(agent: &Agent) -> BTreeMap<String, String> {
     agent.running("app").into_iter().map(|(task, _, name)| (name, task)).collect()
 }
 
-/// Deploys three services that are built; then again with nothing changed, and with another file of one.
+/// Deploys three services with `build` sections, then redeploys unchanged, with one changed file,
+/// and with a failing build.
 fn stack(agents: &[&Agent]) {
     let agent = agents[0];
     let folder = agent.dir().join("app");
@@ -182,7 +184,7 @@ fn stack(agents: &[&Agent]) {
     let text = || agent.must(&["exec", "app_two", "cat", "/one", "/text"]);
     assert_eq!(text(), "one\nfirst");
     agent.must(&deploy);
-    assert_eq!(tasks(agent), first, "nothing has changed");
+    assert_eq!(tasks(agent), first, "an unchanged deploy should not replace tasks");
     write(&folder, &[("text", "second")]);
     agent.must(&deploy);
     let second = tasks(agent);
@@ -200,7 +202,7 @@ fn stack(agents: &[&Agent]) {
 }
 
 #[test]
-fn a_deploy_builds_what_has_changed_and_replaces_nothing_else() {
+fn deploy_rebuilds_and_replaces_only_changed_services() {
     let _turn = turn();
     if !skip() {
         let (agent, _) = workshop();
@@ -209,7 +211,7 @@ fn a_deploy_builds_what_has_changed_and_replaces_nothing_else() {
 }
 
 #[test]
-fn what_one_node_has_built_runs_on_all() {
+fn image_built_on_one_node_runs_on_all_nodes() {
     let _turn = turn();
     if !skip() {
         let cluster = Managers::start(1, 2);

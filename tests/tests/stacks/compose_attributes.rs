@@ -1,4 +1,4 @@
-//! What a compose file says of a container is so inside it, whatever Swarm leaves out.
+//! Tests that compose attributes take effect in the container, including those that Swarm ignores.
 
 use std::fs;
 use std::path::Path;
@@ -13,16 +13,16 @@ fn start() -> Agent {
     agent
 }
 
-/// The process of a service's first task, as the host has it.
+/// Returns the host PID of a service's first task.
 fn pid(agent: &Agent, stack: &str, service: &str) -> u64 {
     let name = format!("{stack}_{service}.1");
     let running = agent.running(stack);
     let task = running.iter().find(|(_, _, own)| *own == name);
-    task.unwrap_or_else(|| panic!("{name} runs: {running:?}")).1
+    task.unwrap_or_else(|| panic!("{name} is not running: {running:?}")).1
 }
 
 #[test]
-fn limits_hold_also_where_a_node_has_less() {
+fn limits_apply_even_above_node_capacity() {
     let _turn = turn();
     if skip() {
         return;
@@ -78,7 +78,7 @@ fn limits_hold_also_where_a_node_has_less() {
     agent.must(&["stack", "rm", "app"]);
 }
 
-/// Somebody else's control group, which stays when the containers in it go; gone with the test.
+/// A user-specified parent cgroup. The agent does not remove it, so this guard does on drop.
 struct Parent(String);
 
 impl Drop for Parent {
@@ -102,7 +102,7 @@ fn two_devices() -> CdiFile {
 }
 
 #[test]
-fn devices_rights_and_names_are_as_the_file_has_them() {
+fn applies_device_privilege_and_network_attributes() {
     let _turn = turn();
     if skip() {
         return;
@@ -159,7 +159,7 @@ networks: {back: {}}
     );
     within("device", "mknod /tmp/kmsg c 1 11 && exec 3>/tmp/kmsg");
     let refused = agent.ctl(&["exec", "app_device.1", "sh", "-c", ": >/dev/nothing"]);
-    assert_ne!(refused.code, 0, "it may only be read");
+    assert_ne!(refused.code, 0, "the device should be read-only");
     let own =
         |kind: &str| fs::read_link(format!("/proc/self/ns/{kind}")).unwrap().display().to_string();
     for kind in ["ipc", "uts", "pid", "cgroup", "user"] {
@@ -177,7 +177,7 @@ networks: {back: {}}
     assert!(interfaces.starts_with("eth0\nfront0\nlo\n02:42:ac:11:00:99\n"), "{interfaces}");
     assert!(interfaces.contains("169.254.7.7"), "{interfaces}");
     assert_eq!(within("named", "cat /proc/sys/net/ipv4/conf/eth0/log_martians"), "1\n");
-    assert!(within("named", "ip route").contains("dev eth0"), "the way out is by back");
+    assert!(within("named", "ip route").contains("dev eth0"), "the default route should use the back network");
     let default = within("named", "ip route | grep default");
     assert!(default.contains("eth0"), "{default}");
     assert_eq!(
@@ -190,7 +190,7 @@ networks: {back: {}}
 }
 
 #[test]
-fn hooks_run_after_the_start_and_before_the_stop() {
+fn runs_post_start_and_pre_stop_hooks() {
     let _turn = turn();
     if skip() {
         return;
@@ -220,7 +220,7 @@ fn hooks_run_after_the_start_and_before_the_stop() {
         agent.file("app.yml", &text("[sh, -c, 'umask 0; echo $$OWN $$MORE $$(id -u) >all']"));
     agent.must(&["stack", "deploy", "-f", &file, "app"]);
     let all = || fs::read_to_string(told.join("all")).unwrap();
-    assert_eq!(all(), "own more 0\n", "before it counts as running");
+    assert_eq!(all(), "own more 0\n", "post_start should finish before the task is reported running");
     agent.must(&["stack", "rm", "app"]);
     assert_eq!(all(), "own more 0\nbefore\nstopped\n");
     let file = agent.file("app.yml", &text("[sh, -c, 'echo no luck; exit 3']"));
@@ -228,7 +228,7 @@ fn hooks_run_after_the_start_and_before_the_stop() {
     assert!(failed.code != 0 && failed.stderr.contains("no luck"), "{failed:#?}");
 }
 
-/// The node, the task and the container's network namespace of a service's only task that runs.
+/// Returns the node ID and task ID if the service has exactly one running task.
 fn place(agent: &Agent, service: &str) -> Option<(String, String)> {
     let shown = agent.ctl(&["service", "ps", service, "--format", "api"]).stdout;
     let tasks: Value = serde_json::from_str(&shown).unwrap_or_default();
@@ -242,7 +242,7 @@ fn place(agent: &Agent, service: &str) -> Option<(String, String)> {
 }
 
 #[test]
-fn who_is_in_anothers_network_goes_where_that_is_and_is_made_anew_with_it() {
+fn namespace_sharers_are_colocated_and_recreated_with_owner() {
     let _turn = turn();
     if skip() {
         return;
@@ -284,14 +284,14 @@ fn who_is_in_anothers_network_goes_where_that_is_and_is_made_anew_with_it() {
     let before = places();
     assert!(together(&before), "{before:?}");
     let answers = || manager.must(&["service", "logs", "--tail", "1", "t11_app"]);
-    until("it is in the other's network", answers, |line| line.contains("vpn"));
+    until("app shares the network namespace of vpn", answers, |line| line.contains("vpn"));
     manager.must(&["service", "update", "-q", "--force", "t11_vpn"]);
     let is_anew = |now: &[Option<(String, String)>; 3]| {
         together(now) && now.iter().zip(&before).all(|(now, before)| now != before)
     };
-    until("all three are made anew", places, is_anew);
-    until("it is in the new one's network", answers, |line| line.contains("vpn"));
+    until("all three tasks are recreated", places, is_anew);
+    until("app shares the network namespace of the new vpn task", answers, |line| line.contains("vpn"));
     let alone = manager.must(&["service", "logs", "t11_app"]).matches("ALONE").count();
-    assert!(alone < 25, "it was alone for {alone} tries");
+    assert!(alone < 25, "vpn was unreachable for {alone} attempts");
     manager.must(&["stack", "rm", "t11"]);
 }

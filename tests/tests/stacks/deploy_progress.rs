@@ -1,5 +1,5 @@
-//! Whoever asks for something hears what has come of it: over restarts of the agent, at once when it can't
-//! come, and afterwards who has asked.
+//! Tests that clients learn the outcome of a request, even across agent restarts, that hopeless
+//! deploys fail early, and that events record who made each change.
 
 #![allow(clippy::unwrap_used)]
 
@@ -16,7 +16,7 @@ fn start() -> Agent {
     agent
 }
 
-/// A call that goes on while others are made.
+/// Spawns `ctl` in the background.
 fn begin(agent: &Agent, args: &[&str]) -> Child {
     let socket = format!("unix://{}", agent.socket().display());
     let mut command = Command::new(shoal_tests::binary("ctl"));
@@ -31,7 +31,7 @@ fn end(child: Child) -> (Option<i32>, String, String) {
 }
 
 #[test]
-fn a_deploy_that_is_waited_for_outlives_its_agent() {
+fn waiting_deploy_survives_agent_restart() {
     let _turn = turn();
     if skip() {
         return;
@@ -59,17 +59,17 @@ fn a_deploy_that_is_waited_for_outlives_its_agent() {
     let (code, shown, notes) = end(deploy);
     assert_eq!(code, Some(0), "{shown}{notes}{}", agent.log());
     assert_eq!(agent.running("app").len(), 2);
-    // And so does a removal.
+    // A stack removal also survives a restart.
     let removal = begin(&agent, &["stack", "rm", "app"]);
     agent.end("-TERM");
     agent.restart();
     let (code, shown, notes) = end(removal);
-    // It may have come to the agent after its end.
+    // The request may have arrived while the agent was down.
     assert!(code == Some(0) || agent.ctl(&["stack", "rm", "app"]).code == 0, "{shown}{notes}");
 }
 
 #[test]
-fn what_cannot_come_is_said_at_once() {
+fn deploy_that_cannot_converge_fails_early() {
     let _turn = turn();
     if skip() {
         return;
@@ -88,26 +88,26 @@ fn what_cannot_come_is_said_at_once() {
     assert!(ends.code == 1 && ends.stderr.contains("times in a row"), "{ends:#?}");
     assert!(begun.elapsed() < Duration::from_secs(60), "{:?}", begun.elapsed());
 
-    // Somebody else deploys another, or removes it, while the first is still waited for.
+    // Another client redeploys or removes the stack while the first client is waiting.
     let waits = "services:\n  web:\n    image: busybox\n    command: sleep 1000\n    stop_grace_period: 0s\n    \
                  deploy: {placement: {constraints: [node.labels.none == here]}}\n";
     let file = agent.file("waits.yml", waits);
     let tasks = || agent.must(&["stack", "ps", "other"]);
     let first = begin(&agent, &["stack", "deploy", "-f", &file, "other"]);
     let is_there = || agent.ctl(&["stack", "ps", "other"]);
-    until("it is deployed", is_there, |shown| shown.stdout.contains("other_web"));
+    until("the stack is deployed", is_there, |shown| shown.stdout.contains("other_web"));
     let text = waits.replace("sleep 1000", "sleep 1001");
     let file = agent.file("waits.yml", &text);
     let second = begin(&agent, &["stack", "deploy", "-f", &file, "other"]);
     let (code, _, notes) = end(first);
-    assert!(code == Some(1) && notes.contains("changed by somebody else"), "{notes}{}", tasks());
+    assert!(code == Some(1) && notes.contains("modified by another request"), "{notes}{}", tasks());
     agent.must(&["stack", "rm", "other"]);
     let (code, _, notes) = end(second);
-    assert!(code == Some(1) && notes.contains("removed meanwhile"), "{notes}");
+    assert!(code == Some(1) && notes.contains("removed during the rollout"), "{notes}");
 }
 
 #[test]
-fn projects_of_one_name_take_nothing_away_from_each_other() {
+fn projects_with_same_name_do_not_prune_each_other() {
     let _turn = turn();
     if skip() {
         return;
@@ -141,13 +141,13 @@ fn projects_of_one_name_take_nothing_away_from_each_other() {
     assert!(second.code == 0 && second.stderr.contains("--prune"), "{second:#?}");
     assert_eq!(services(), ["api", "db", "web"]);
     agent.must(&["stack", "deploy", "--prune", "-f", &file("one", &["web", "db"])]);
-    until("the other's is gone", services, |names| names == &["db", "web"]);
+    until("the other project's service is removed", services, |names| names == &["db", "web"]);
     agent.must(&["stack", "deploy", "-f", &file("one", &["web"])]);
-    until("what the file has no more is gone", services, |names| names == &["web"]);
+    until("the service deleted from the file is removed", services, |names| names == &["web"]);
 }
 
 #[test]
-fn who_has_changed_what_is_known_afterwards_and_what_is_reserved_is_shown() {
+fn reports_change_authors_and_reservations() {
     let _turn = turn();
     if skip() {
         return;
@@ -185,7 +185,7 @@ fn who_has_changed_what_is_known_afterwards_and_what_is_reserved_is_shown() {
         of_task.iter().map(|event| event["Action"].as_str().unwrap()).collect();
     assert_eq!(actions, ["create", "start"]);
 
-    // What happens is told as it does, over a restart.
+    // The event stream continues across an agent restart.
     let told = agent.dir().join("told");
     let socket = format!("unix://{}", agent.socket().display());
     let mut follower = Command::new(shoal_tests::binary("ctl"));
@@ -195,33 +195,33 @@ fn who_has_changed_what_is_known_afterwards_and_what_is_reserved_is_shown() {
         agent.must(&["service", "update", "-q", "-d", "--label-add", "a=b", "--force", "web"]);
         fs::read_to_string(&told).unwrap()
     };
-    until("it listens", shown, |text| text.contains("service update"));
+    until("the event stream is connected", shown, |text| text.contains("service update"));
     agent.end("-TERM");
     agent.restart();
     agent.must(&["service", "rm", "web"]);
     let shown = || fs::read_to_string(&told).unwrap();
-    until("the removal is told", shown, |text| text.contains("service remove"));
+    until("the removal event arrives", shown, |text| text.contains("service remove"));
     Command::new("kill").args(["-INT", &follower.id().to_string()]).status().unwrap();
     assert_eq!(follower.wait().unwrap().code(), Some(0));
 }
 
 #[test]
-fn who_waits_for_a_container_outlives_its_agent() {
+fn run_and_wait_survive_agent_restart() {
     let _turn = turn();
     if skip() {
         return;
     }
     let mut agent = start();
-    // What it writes is in order, so that nothing can be missing or come twice unseen.
+    // Numbered lines reveal missing or duplicated output.
     let command = "for n in $(seq 1 60); do echo $n; usleep 100000; done; exit 3";
     let run = begin(&agent, &["run", "--rm", "--name", "counts", "busybox", "sh", "-c", command]);
     let up = || agent.ctl(&["ps", "-q"]).stdout;
-    until("it runs", up, |names| !names.is_empty());
+    until("the container is running", up, |names| !names.is_empty());
     let wait = begin(&agent, &["wait", "counts"]);
     for signal in ["-9", "-TERM"] {
         let lines = || agent.ctl(&["logs", "counts"]).stdout.lines().count();
         let before = lines();
-        until("it goes on", lines, |count| *count > before + 5);
+        until("the container logs more lines", lines, |count| *count > before + 5);
         agent.end(signal);
         agent.restart();
     }
@@ -230,5 +230,5 @@ fn who_waits_for_a_container_outlives_its_agent() {
     assert_eq!((code, shown), (Some(3), expected), "{notes}{}", agent.log());
     let (code, shown, notes) = end(wait);
     assert_eq!((code, &*shown), (Some(0), "3\n"), "{notes}{}", agent.log());
-    until("it was removed", || agent.must(&["ps", "-aq"]), String::is_empty);
+    until("the container is removed", || agent.must(&["ps", "-aq"]), String::is_empty);
 }

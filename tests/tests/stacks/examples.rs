@@ -1,5 +1,5 @@
-//! The stacks in examples/ as they stand, with the programs that people run: each comes up, does what it is for,
-//! and leaves nothing. examples/shop is tried by `workloads`, examples/hello by `one_host`.
+//! Deploys the stacks in examples/ unmodified, with real applications, and checks that each starts,
+//! works and cleans up. examples/shop is covered by `workloads`, and examples/hello by `one_host`.
 
 #![allow(clippy::unwrap_used)]
 
@@ -12,7 +12,8 @@ use serde_json::Value;
 use shoal_tests::client::{Client, Manner};
 use shoal_tests::{Agent, Managers, Output, example, lacks_packed, skip, turn, until};
 
-/// The test's turn, and the example's file; nothing where it can't run.
+/// Takes the test lock and returns it with the example's compose file. Returns `None` if the test
+/// must be skipped.
 fn begin(name: &str) -> Option<(MutexGuard<'static, ()>, String)> {
     let turn = turn();
     let file = example(&format!("{name}/compose.yml")).display().to_string();
@@ -30,14 +31,14 @@ fn deploy(agent: &Agent, file: &str, options: &[&str]) -> Output {
     agent.ctl(&[&["stack", "deploy", "--timeout", "120s", "-f", file], options].concat())
 }
 
-/// It runs, and nothing is to be said about it.
+/// Deploys the stack and asserts that it succeeds without warnings.
 fn deployed(agent: &Agent, file: &str, options: &[&str]) {
     let output = deploy(agent, file, options);
     assert_eq!(output.code, 0, "{output:#?}\n{}", agent.log());
     assert!(!output.stderr.contains("warning"), "{output:#?}");
 }
 
-/// A host that has the example's images.
+/// Starts an agent with the example's images, and records the initial host state.
 fn host(file: &str) -> (Agent, String) {
     let agent = Agent::start();
     let before = agent.traces();
@@ -53,7 +54,7 @@ fn cluster(file: &str) -> Managers {
     cluster
 }
 
-/// The host is what it was before.
+/// Removes the stack and asserts that the host is back in its initial state.
 fn leaves_nothing((mut agent, before): (Agent, String), stack: &str) {
     agent.must(&["stack", "rm", stack]);
     assert_eq!(agent.must(&["stack", "ls", "-q"]), "");
@@ -63,7 +64,7 @@ fn leaves_nothing((mut agent, before): (Agent, String), stack: &str) {
     assert_eq!(agent.traces(), before);
 }
 
-/// What `curl` outside the host gets with these arguments.
+/// Runs `curl` from outside the host and returns its output on success.
 fn curl(agent: &Agent, args: &[&str]) -> Option<String> {
     let mut command = agent.host.command_outside("curl");
     let output = command.args(["-fsS", "-m", "5"]).args(args).output().unwrap();
@@ -71,7 +72,7 @@ fn curl(agent: &Agent, args: &[&str]) -> Option<String> {
 }
 
 #[test]
-fn a_guestbook_keeps_what_is_written_and_makes_its_table_once() {
+fn guestbook_persists_entries_and_migrates_once() {
     let Some((_turn, file)) = begin("guestbook") else { return };
     let host = host(&file);
     let agent = &host.0;
@@ -89,7 +90,7 @@ fn a_guestbook_keeps_what_is_written_and_makes_its_table_once() {
     };
     assert!(is_all(&entries()), "{:?}", entries());
     agent.must(&["service", "update", "-q", "--force", "guestbook_db"]);
-    until("a new database has the old entries", entries, is_all);
+    until("the entries survive a database restart", entries, is_all);
     deployed(agent, &file, &[]);
     let tasks = agent.must(&["service", "ps", "-q", "guestbook_migrate"]);
     assert_eq!(tasks.lines().count(), 1, "{tasks}");
@@ -97,28 +98,28 @@ fn a_guestbook_keeps_what_is_written_and_makes_its_table_once() {
 }
 
 #[test]
-fn a_queue_is_worked_off_by_all_workers_and_loses_nothing_when_some_go() {
+fn queue_uses_all_workers_and_survives_scale_down() {
     let Some((_turn, file)) = begin("queue") else { return };
     let host = host(&file);
     let agent = &host.0;
     deployed(agent, &file, &[]);
     deployed(agent, &file, &["--profile", "load", "--detach"]);
-    // By worker how many jobs it has done.
+    // Number of completed jobs per worker.
     let workers = || -> BTreeMap<String, usize> {
         let all = agent.must(&["exec", "queue_redis", "redis-cli", "hgetall", "workers"]);
         let words: Vec<&str> = all.split_whitespace().collect();
         words.chunks(2).map(|pair| (pair[0].to_owned(), pair[1].parse().unwrap())).collect()
     };
-    until("three have work", workers, |workers| workers.len() == 3);
+    until("three workers have processed jobs", workers, |workers| workers.len() == 3);
     agent.must(&["service", "scale", "queue_worker=1"]);
-    until("all is done once", workers, |workers| workers.values().sum::<usize>() == 40);
+    until("every job is processed exactly once", workers, |workers| workers.values().sum::<usize>() == 40);
     let primes = ["exec", "queue_redis", "redis-cli", "hget", "results", "20000"];
     assert_eq!(agent.must(&primes).trim(), "2262");
     leaves_nothing(host, "queue");
 }
 
 #[test]
-fn a_new_version_costs_no_request_and_one_that_does_not_start_is_taken_back() {
+fn rolling_update_drops_no_requests_and_rolls_back_on_failure() {
     let Some((_turn, file)) = begin("rolling") else { return };
     let host = host(&file);
     let agent = &host.0;
@@ -139,7 +140,7 @@ fn a_new_version_costs_no_request_and_one_that_does_not_start_is_taken_back() {
 }
 
 #[test]
-fn a_database_comes_back_from_its_backup() {
+fn database_restores_from_backup() {
     let Some((_turn, file)) = begin("backup") else { return };
     let host = host(&file);
     let agent = &host.0;
@@ -152,7 +153,7 @@ fn a_database_comes_back_from_its_backup() {
     sql("create table towns (name text); insert into towns values ('Kiel')");
     agent.must(&["service", "update", "--force", "backup_backup"]);
     let files = || agent.must(&["exec", "backup_db", "ls", "/backups"]);
-    let written = until("a backup", files, |files| files.ends_with(".sql\n"));
+    let written = until("a backup is written", files, |files| files.ends_with(".sql\n"));
     sql("drop table towns");
     agent.must(&["exec", "backup_db", "/restore.sh", written.trim()]);
     assert_eq!(sql("select name from towns"), "Kiel\n");
@@ -160,7 +161,7 @@ fn a_database_comes_back_from_its_backup() {
 }
 
 #[test]
-fn replicas_have_what_the_primary_is_told_also_those_that_come_later() {
+fn existing_and_new_replicas_follow_primary() {
     let Some((_turn, file)) = begin("replicas") else { return };
     let host = host(&file);
     let agent = &host.0;
@@ -173,7 +174,7 @@ fn replicas_have_what_the_primary_is_told_also_those_that_come_later() {
     agent.must(&["service", "scale", "replicas_replica=3"]);
     for replica in ["replica.1", "replica.2", "replica.3"] {
         let read = || sql(replica, "select name from towns").stdout;
-        until("it has the row", read, |rows| rows == "Kiel\n");
+        until("the replica has the row", read, |rows| rows == "Kiel\n");
     }
     let write = sql("replica", "insert into towns values ('Bonn')");
     assert!(write.stderr.contains("read-only transaction"), "{write:#?}");
@@ -183,7 +184,7 @@ fn replicas_have_what_the_primary_is_told_also_those_that_come_later() {
 }
 
 #[test]
-fn all_nodes_are_monitored_and_only_who_logs_in_sees_it() {
+fn monitoring_covers_all_nodes_and_requires_auth() {
     let Some((_turn, file)) = begin("monitoring") else { return };
     let cluster = cluster(&file);
     let agent = &cluster.managers[0];
@@ -196,25 +197,25 @@ fn all_nodes_are_monitored_and_only_who_logs_in_sees_it() {
         let found = answer["data"]["result"].as_array().into_iter().flatten();
         found.filter_map(|one| Some(one["metric"]["nodename"].as_str()?.to_owned())).collect()
     };
-    until("both nodes tell", nodes, |nodes| nodes.iter().eq(["m1", "w1"]));
+    until("both nodes report metrics", nodes, |nodes| nodes.iter().eq(["m1", "w1"]));
     assert!(ask("demo:wrong").contains("401 Authorization Required"));
     agent.must(&["stack", "rm", "monitoring"]);
 }
 
 #[test]
-fn readings_wait_for_a_recorder_that_is_away() {
+fn readings_are_queued_while_recorder_is_down() {
     let Some((_turn, file)) = begin("sensors") else { return };
     let host = host(&file);
     let agent = &host.0;
     deployed(agent, &file, &[]);
-    // The numbers of the readings from there, in the order in which they were written down.
+    // Sequence numbers of a topic's readings, in recorded order.
     let numbers = |topic: &str| -> Vec<u32> {
         let all = agent.ctl(&["exec", "sensors_recorder", "cat", "/data/readings"]).stdout;
         let of_it = all.lines().filter(|line| line.contains(topic));
         of_it.filter_map(|line| line.split(' ').nth(2)?.parse().ok()).collect()
     };
     for topic in [" home/kitchen ", " home/cellar "] {
-        until("it is heard", || numbers(topic), |numbers| !numbers.is_empty());
+        until("a reading is recorded", || numbers(topic), |numbers| !numbers.is_empty());
     }
     let kitchen = || numbers(" home/kitchen ");
     let before = *kitchen().last().unwrap();
@@ -222,15 +223,15 @@ fn readings_wait_for_a_recorder_that_is_away() {
     let broker = ["exec", "sensors_broker", "mosquitto_sub", "-h", "127.0.0.1", "-C", "2", "-t"];
     agent.must(&[&broker[..], &["home/kitchen"]].concat());
     agent.must(&["service", "scale", "sensors_recorder=1"]);
-    let after = until("it goes on", kitchen, |now| now.last() > Some(&(before + 3)));
-    // One may come twice: the recorder was gone before it had thanked for it.
+    let after = until("recording resumes", kitchen, |now| now.last() > Some(&(before + 3)));
+    // A reading is duplicated if the recorder stopped before acknowledging it.
     let different: BTreeSet<u32> = after.iter().copied().collect();
     assert!(different.iter().copied().eq(after[0]..=*after.last().unwrap()), "{after:?}");
     leaves_nothing(host, "sensors");
 }
 
 #[test]
-fn images_are_built_with_a_deploy_and_only_what_has_changed_is_replaced() {
+fn deploy_builds_images_and_replaces_only_changed_services() {
     let _turn = turn();
     let bases = ["nginx", "python"];
     if skip() || lacks_packed(bases) {
@@ -243,18 +244,18 @@ fn images_are_built_with_a_deploy_and_only_what_has_changed_is_replaced() {
     deployed(&agent, &file, &[]);
     let page = |path: &str| {
         let url = format!("http://{}:8080/{path}", agent.host.address());
-        until("it answers", || curl(&agent, &[&url]), Option::is_some).unwrap()
+        until("the page responds", || curl(&agent, &[&url]), Option::is_some).unwrap()
     };
     assert!(page("").contains("<li>day 7, 17:27"), "{}", page(""));
     assert!(page("now").starts_with("Elbe: "), "{}", page("now"));
-    // By name, which task it is.
+    // Task IDs by name.
     let tasks = || -> BTreeMap<String, String> {
         agent.running("tides").into_iter().map(|(task, _, name)| (name, task)).collect()
     };
     let first = tasks();
     assert_eq!(first.len(), 3, "{first:?}");
     deployed(&agent, &file, &[]);
-    assert_eq!(tasks(), first, "nothing has changed");
+    assert_eq!(tasks(), first, "an unchanged deploy should not replace tasks");
     let variables = agent.file("weser.env", "HARBOUR=Weser\n");
     deployed(&agent, &file, &["--env-file", &variables]);
     let second = tasks();
@@ -265,7 +266,7 @@ fn images_are_built_with_a_deploy_and_only_what_has_changed_is_replaced() {
 }
 
 #[test]
-fn a_changed_page_goes_to_all_nodes_and_nobody_writes_to_it() {
+fn site_updates_reach_all_nodes_read_only() {
     let Some((_turn, file)) = begin("site") else { return };
     let cluster = cluster(&file);
     let agent = &cluster.managers[0];
@@ -285,7 +286,7 @@ fn a_changed_page_goes_to_all_nodes_and_nobody_writes_to_it() {
         let old = std::fs::read_to_string(&page).unwrap();
         std::fs::write(&page, old.replace("It is served", text)).unwrap();
         deployed(agent, &file, &[]);
-        until("all have it", pages, |pages| pages.iter().all(|page| page.contains(text)));
+        until("all nodes serve the current page", pages, |pages| pages.iter().all(|page| page.contains(text)));
     }
     for path in ["/x", "/usr/share/nginx/html/x"] {
         let write = agent.ctl(&["exec", "site_web.1", "touch", path]);

@@ -1,4 +1,4 @@
-//! Compose files as people have them, with what stands beside them, on real agents.
+//! End-to-end tests for typical compose projects and their local files.
 
 #![allow(clippy::unwrap_used)]
 
@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use shoal_tests::{Agent, Managers, skip, turn, until};
 
-/// A folder with that compose file.
+/// Creates a project directory containing the given compose file.
 fn project(agent: &Agent, name: &str, text: &str) -> PathBuf {
     let folder = agent.dir().join(name);
     fs::create_dir_all(&folder).unwrap();
@@ -28,7 +28,8 @@ fn deployed(agent: &Agent, folder: &std::path::Path, name: &str) -> String {
     output.stderr
 }
 
-/// A service that waits for a migration with that command, and with more keys.
+/// Returns a compose file in which `web` waits for a migration service that runs `command` and has
+/// the extra keys `more`.
 fn migrated(command: &str, more: &str) -> String {
     format!(
         "
@@ -48,7 +49,7 @@ volumes: {{data: {{}}}}
 }
 
 #[test]
-fn a_migration_runs_once_however_often_it_is_deployed() {
+fn unchanged_migration_runs_once_across_deploys() {
     let _turn = turn();
     if skip() {
         return;
@@ -64,21 +65,21 @@ fn a_migration_runs_once_however_often_it_is_deployed() {
     let migrate = services.lines().find(|line| line.contains("app_migrate")).unwrap();
     assert!(migrate.contains(" done "), "{services}");
     deployed(&agent, &folder, "app");
-    // Whatever begins anew would have by the time that this one has.
+    // This update allows time for an unwanted rerun of the migration.
     agent.must(&["service", "update", "--force", "-q", "app_web"]);
     let runs = ["run", "--rm", "-v", "app_data:/data", "busybox", "cat", "/data/runs"];
     assert_eq!(agent.must(&runs).lines().count(), 1);
     fs::write(folder.join("compose.yml"), text.replace("/data/runs'", "/data/runs; true'"))
         .unwrap();
     deployed(&agent, &folder, "app");
-    assert_eq!(agent.must(&runs).lines().count(), 2, "other work");
+    assert_eq!(agent.must(&runs).lines().count(), 2, "a changed command should rerun the migration");
     fs::write(folder.join("steps/2.sql"), "").unwrap();
     deployed(&agent, &folder, "app");
-    assert_eq!(agent.must(&runs).lines().count(), 3, "one more step");
+    assert_eq!(agent.must(&runs).lines().count(), 3, "a new mounted file should rerun the migration");
 }
 
 #[test]
-fn a_deploy_that_fails_shows_the_end_of_the_log_and_the_next_one_tries_again() {
+fn failed_deploy_shows_log_tail_and_next_deploy_retries() {
     let _turn = turn();
     if skip() {
         return;
@@ -98,7 +99,7 @@ fn a_deploy_that_fails_shows_the_end_of_the_log_and_the_next_one_tries_again() {
 }
 
 #[test]
-fn on_one_node_the_projects_files_are_mounted_themselves() {
+fn single_node_bind_mounts_project_files() {
     let _turn = turn();
     if skip() {
         return;
@@ -117,24 +118,24 @@ services:
     let missing = deploy(&agent, &folder, "app");
     assert_eq!(missing.code, 1);
     assert!(missing.stderr.contains("compose.yml:7:"), "{missing:#?}");
-    assert!(missing.stderr.contains("no folder is made in a file's place"), "{missing:#?}");
+    assert!(missing.stderr.contains("looks like a file"), "{missing:#?}");
     assert!(!folder.join("app.conf").exists());
     fs::write(folder.join("app.conf"), "one").unwrap();
     deployed(&agent, &folder, "app");
     let seen = || fs::read_to_string(folder.join("data/seen")).unwrap_or_default();
-    until("what the container writes is beside the file", seen, |seen| seen == "one");
+    until("the container's output appears in the project directory", seen, |seen| seen == "one");
     fs::write(folder.join("app.conf"), "two").unwrap();
     let task = agent.must(&["service", "ps", "-q", "app_web"]);
     let shown = agent.must(&["exec", task.lines().next().unwrap(), "cat", "/etc/app.conf"]);
-    assert_eq!(shown, "two", "a change is seen at once");
+    assert_eq!(shown, "two", "the change should be visible immediately");
 
     let socket = "services: {web: {image: busybox, volumes: ['/var/run/docker.sock:/x']}}\n";
     let refused = deploy(&agent, &project(&agent, "socket", socket), "socket");
-    assert!(refused.code == 1 && refused.stderr.contains("Docker's socket"), "{refused:#?}");
+    assert!(refused.code == 1 && refused.stderr.contains("is the Docker socket"), "{refused:#?}");
 }
 
 #[test]
-fn in_a_cluster_small_files_go_along_and_what_is_written_to_stays() {
+fn cluster_copies_small_files_and_pins_writable_dirs() {
     let _turn = turn();
     if skip() {
         return;
@@ -164,28 +165,28 @@ services:
     fs::write(folder.join("start"), script).unwrap();
     fs::set_permissions(folder.join("start"), Permissions::from_mode(0o755)).unwrap();
     let said = deployed(agent, &folder, "app");
-    assert!(said.contains("app_db stays on node m1"), "{said}");
+    assert!(said.contains("app_db is pinned to node m1"), "{said}");
     let file = || fs::read_to_string(folder.join("data/file")).unwrap_or_default();
-    until("db writes beside the file", file, |text| text == "here\n");
+    until("db writes to the project directory", file, |text| text == "here\n");
     let logs = || agent.must(&["service", "logs", "--no-task", "app_web"]);
     let of = |logs: &str, line: &str| logs.lines().filter(|one| *one == line).count();
-    until("each has its files", logs, |logs| of(logs, "one") == 3 && of(logs, "own") == 3);
-    assert_eq!(of(&logs(), "written"), 0, "what is read-only");
-    assert_eq!(fs::read_to_string(folder.join("own.conf")).unwrap(), "own\n", "a copy of its own");
+    until("every task has the project files", logs, |logs| of(logs, "one") == 3 && of(logs, "own") == 3);
+    assert_eq!(of(&logs(), "written"), 0, "the read-only mount should reject writes");
+    assert_eq!(fs::read_to_string(folder.join("own.conf")).unwrap(), "own\n", "tasks should write only to their own copy");
 
     let tasks =
         || -> BTreeSet<String> { agent.running("app").into_iter().map(|(id, _, _)| id).collect() };
     let before = tasks();
     deployed(agent, &folder, "app");
-    assert_eq!(tasks(), before, "the same files change nothing");
+    assert_eq!(tasks(), before, "unchanged files should not replace tasks");
     fs::write(folder.join("conf/app.conf"), "two\n").unwrap();
     deployed(agent, &folder, "app");
-    until("each has the new ones", logs, |logs| of(logs, "two") == 3 && of(logs, "own") == 6);
-    assert_eq!(tasks().intersection(&before).count(), 1, "db goes on");
+    until("every task has the updated files", logs, |logs| of(logs, "two") == 3 && of(logs, "own") == 6);
+    assert_eq!(tasks().intersection(&before).count(), 1, "db should keep running");
 }
 
 #[test]
-fn in_a_cluster_a_reader_stays_with_its_writer_and_a_carried_folder_hides_no_mount() {
+fn reader_is_pinned_with_writer_and_copied_dir_keeps_nested_mounts() {
     let _turn = turn();
     if skip() {
         return;
@@ -211,7 +212,7 @@ secrets: {key: {file: key}}
     fs::write(folder.join("app/key"), "checked in").unwrap();
     fs::write(folder.join("key"), "secret").unwrap();
     let said = deployed(agent, &folder, "app");
-    assert!(said.contains("app_reader stays on node m1"), "{said}");
+    assert!(said.contains("app_reader is pinned to node m1"), "{said}");
     agent.must(&["exec", "app_writer", "touch", "/out/new"]);
     agent.must(&["exec", "app_reader", "ls", "/www/new"]);
     agent.must(&["exec", "app_nested", "touch", "/app/data/new"]);
@@ -219,7 +220,7 @@ secrets: {key: {file: key}}
 }
 
 #[test]
-fn two_stacks_on_one_network_have_a_db_each() {
+fn short_names_resolve_per_stack_on_shared_network() {
     let _turn = turn();
     if skip() {
         return;
@@ -253,21 +254,21 @@ networks: {{shared: {{external: true}}}}
         agent.ctl(&["exec", task.trim(), "sh", "-c", &words]).stdout
     };
     let db = || ask("db");
-    until("a's db answers", db, |answers| *answers == "a\n".repeat(20));
-    assert_eq!(ask("a_db b_db"), "a\nb\n".repeat(20), "whole names are anybody's");
+    until("db resolves to the service in stack a", db, |answers| *answers == "a\n".repeat(20));
+    assert_eq!(ask("a_db b_db"), "a\nb\n".repeat(20), "full service names should resolve from any stack");
     agent.must(&["service", "scale", "a_db=0"]);
-    assert_eq!(ask("db"), "", "nobody else takes its place");
+    assert_eq!(ask("db"), "", "db should not fall back to the other stack");
 }
 
 #[test]
-fn a_service_of_another_name_takes_over_when_it_is_ready() {
+fn renamed_service_takes_over_when_ready() {
     let _turn = turn();
     if skip() {
         return;
     }
     let agent = Agent::start();
     agent.import_busybox();
-    // Nobody answers there: what is not on the node can't be had.
+    // No registry listens at this address, so only imported tags are available.
     let archive = agent.dir().join("busybox.tar").display().to_string();
     agent.must(&["image", "import", &archive, "127.0.0.1:5999/web:1"]);
     let text = |name: &str, tag: u32| {
@@ -289,15 +290,15 @@ services:
     assert!(failed.stdout.contains("Renaming service app_web to app_site"), "{failed:#?}");
     assert_eq!(failed.code, 1, "{failed:#?}");
     let answer = || agent.host.get_from_outside(8110, "/").unwrap_or_default();
-    assert_eq!(answer(), "web\n", "it runs until the other one can");
+    assert_eq!(answer(), "web\n", "the old task should run until its replacement can start");
     deployed(&agent, &project(&agent, "app", &text("site", 1)), "app");
-    until("the other has its port", answer, |answer| answer == "site\n");
+    until("the renamed service serves the port", answer, |answer| answer == "site\n");
     agent.must(&["exec", "site", "test", "-e", "/own/kept"]);
     assert_eq!(agent.must(&["service", "ls", "-q"]).lines().count(), 1);
 }
 
 #[test]
-fn a_config_that_may_be_executed_is_an_entrypoint() {
+fn executable_config_works_as_entrypoint() {
     let _turn = turn();
     if skip() {
         return;
@@ -325,7 +326,7 @@ configs:
 }
 
 #[test]
-fn a_volume_of_anothers_is_not_written_where_he_only_reads_it_nor_there_where_a_folder_is() {
+fn volumes_from_keeps_read_only_and_yields_to_own_mounts() {
     let _turn = turn();
     if skip() {
         return;
@@ -354,7 +355,7 @@ services:
     let at = |place| mounts.lines().filter(|line| line.contains(place)).collect::<Vec<_>>();
     assert!(at(" /code ")[0].contains(" ro,") && at(" /keys ").len() == 1, "{mounts}");
 
-    // The slot keeps it for a rollback.
+    // The slot retains the removed volume for a rollback.
     agent.must(&["service", "update", "-q", "--mount-rm", "/code", "app_app"]);
     agent.must(&["service", "update", "-q", "--force", "app_side"]);
     let mounts = agent.must(&["exec", "side", "cat", "/proc/mounts"]);
@@ -365,7 +366,7 @@ services:
 }
 
 #[test]
-fn a_container_among_anothers_processes_ends_with_its_command_while_no_agent_runs() {
+fn shared_pid_container_is_cleaned_up_without_agent() {
     let _turn = turn();
     if skip() {
         return;
@@ -394,15 +395,15 @@ fn a_container_among_anothers_processes_ends_with_its_command_while_no_agent_run
         "-c",
         script,
     ]);
-    until("its child runs", processes, |count| *count == 1);
+    until("the child process is running", processes, |count| *count == 1);
     agent.end("-9");
     fs::write(folder.join("end"), "").unwrap();
-    until("its child has ended", processes, |count| *count == 0);
+    until("the child process has exited", processes, |count| *count == 0);
     agent.restart();
 }
 
 #[test]
-fn a_task_among_anothers_processes_ends_with_its_command_though_a_hook_goes_on() {
+fn shared_pid_task_exits_despite_running_hook() {
     let _turn = turn();
     if skip() {
         return;
@@ -428,21 +429,21 @@ services:
     let file = project(&agent, "app", text).join("compose.yml");
     agent.must(&["stack", "deploy", "-d", "-f", file.to_str().unwrap(), "app"]);
     let tasks = || agent.must(&["service", "ps", "app_side"]);
-    until("it has failed", tasks, |tasks| tasks.contains("Failed"));
-    until("its hook is gone", || agent.must(&["exec", "main", "ps"]), |all| !all.contains("1001"));
+    until("the side task has failed", tasks, |tasks| tasks.contains("Failed"));
+    until("the side task's hook has exited", || agent.must(&["exec", "main", "ps"]), |all| !all.contains("1001"));
 
     let processes = || agent.must(&["exec", "main", "ps"]);
-    until("the other's hook runs", processes, |all| all.contains("1002"));
+    until("the orphan task's hook is running", processes, |all| all.contains("1002"));
     let pid = agent.must(&["container", "inspect", "-f", "{{.State.Pid}}", "app_orphan.1"]);
     let status = fs::read_to_string(format!("/proc/{}/status", pid.trim())).unwrap();
     let shim = status.lines().find_map(|line| line.strip_prefix("PPid:")).unwrap().trim();
     assert_eq!(fs::read_to_string(format!("/proc/{shim}/comm")).unwrap(), "shoal-shim\n");
     std::process::Command::new("kill").args(["-9", shim]).status().unwrap();
-    until("that is gone with its shim", processes, |all| !all.contains("1002"));
+    until("the hook exits after its shim is killed", processes, |all| !all.contains("1002"));
 }
 
 #[test]
-fn volumes_that_only_an_image_declares_are_shared_where_they_are() {
+fn volumes_from_shares_image_volumes_on_their_node() {
     let _turn = turn();
     if skip() {
         return;
@@ -497,23 +498,23 @@ volumes: {kept: {}}
     write("two");
     let read = || agent.must(&["exec", "reader", "cat", "/site/page", "/more/file"]);
     assert_eq!(read(), "two\ntwo\n");
-    assert_ne!(agent.ctl(&["exec", "reader", "touch", "/site/page"]).code, 0, "it may only read");
+    assert_ne!(agent.ctl(&["exec", "reader", "touch", "/site/page"]).code, 0, "the volume should be read-only");
     let tasks = || ["app_web", "app_reader"].map(|name| agent.must(&["service", "ps", "-q", name]));
     let before = tasks();
     agent.must(&["service", "update", "-q", "--force", "app_site"]);
     write("three");
     assert_eq!(read(), "three\nthree\n");
-    assert_eq!(tasks(), before, "they outlive what they have the volumes of");
+    assert_eq!(tasks(), before, "consumers should survive replacement of the source task");
     let kept = || agent.ctl(&["exec", "user", "cat", "/data/file"]).stdout;
-    until("volumes outlive what has done its work", kept, |kept| kept == "kept\n");
+    until("a completed task's volumes remain usable", kept, |kept| kept == "kept\n");
 
     let listed =
         agent.must(&["service", "ls", "-f", "name=app_watch", "--format", "{{.Replicas}}"]);
-    assert_eq!(listed, "1/1 (beside app_site)\n");
+    assert_eq!(listed, "1/1 (co-located with app_site)\n");
     assert_eq!(agent.must(&["exec", "watch", "cat", "/site/page"]), "three\n");
     let like = agent.ctl(&["run", "--rm", "--like", "app_web", "cat", "/site/page"]);
     assert_eq!(like.stdout, "three\n", "{like:#?}");
-    assert!(like.stderr.contains("made on node w2"), "{}", like.stderr);
+    assert!(like.stderr.contains("creating the container on node w2"), "{}", like.stderr);
     let here = agent.ctl(&["run", "--rm", "--volumes-from", "app_site.1", "busybox", "true"]);
     assert!(here.stderr.contains("app_site.1 is on node w2"), "{here:#?}");
     agent.must(&["stack", "rm", "-v", "app"]);

@@ -1,9 +1,9 @@
-//! What moby/patternmatcher is tested with, in our own order.
+//! Test cases adapted from moby/patternmatcher.
 
 use super::*;
 
 #[test]
-fn a_pattern_is_for_a_path_or_a_folder_above_it() {
+fn pattern_matches_path_or_parent_dir() {
     for (pattern, path, want) in [
         ("**", "file", true),
         ("**", "dir/file", true),
@@ -59,7 +59,7 @@ fn a_pattern_is_for_a_path_or_a_folder_above_it() {
 }
 
 #[test]
-fn the_last_rule_that_fits_counts() {
+fn last_matching_rule_wins() {
     for (patterns, path, want) in [
         (&["**", "!util/docker/web"][..], "util/docker/web/foo", false),
         (&["**", "!util/docker/web", "util/docker/web/foo"], "util/docker/web/foo", true),
@@ -74,19 +74,19 @@ fn the_last_rule_that_fits_counts() {
 }
 
 #[test]
-fn a_file_has_comments_and_paths_from_its_root() {
+fn parses_comments_and_rooted_paths() {
     let text = "\u{feff}/test1\n#test2\n\n ! /a/test3/ \na\n";
     let ignore = Ignore::parse(".dockerignore", text).unwrap();
     let all = ["test1", "test2", "a/test3", "a/b"].map(|path| ignore.ignores(path));
-    // The exception comes before the rule that it would be one of.
+    // The `!` rule has no effect because it precedes the exclusion.
     assert_eq!(all, [true, false, true, true]);
     let errors = Ignore::parse(".dockerignore", "a\n!\nb[\n").unwrap_err().to_string();
-    assert!(errors.starts_with(".dockerignore:2:1: \"!\" is no pattern"), "{errors}");
-    assert!(errors.contains("\n.dockerignore:3:1: \"b[\""), "{errors}");
+    assert!(errors.starts_with(".dockerignore:2:1: invalid pattern \"!\""), "{errors}");
+    assert!(errors.contains("\n.dockerignore:3:1: invalid pattern \"b[\""), "{errors}");
 }
 
 #[test]
-fn a_folder_is_left_alone_only_if_nothing_in_it_can_be_wanted() {
+fn skips_dir_only_if_nothing_can_be_reincluded() {
     let ignore = Ignore::new(["*", "!src/*.c", "!**/keep", "target", "!a/b/c"]).unwrap();
     let nothing = |ignore: &Ignore, folder: &str| {
         ignore.ignores_all_in(folder, &ignore.matches(folder, &Matches::default()))

@@ -1,4 +1,4 @@
-//! Rules that need only the file.
+//! Lint rules that do not depend on stage state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,12 +11,12 @@ use crate::{Dockerfile, Kind, Plan, PlanOptions, Scope, Stage, tokenize};
 pub(super) fn check(file: &Dockerfile, plan: &Plan, options: &PlanOptions, log: &mut Log<'_>) {
     for gap in &file.gaps {
         log.warn("NoEmptyContinuation", gap, &[], || {
-            "an empty line within an instruction will be an error one day".to_owned()
+            "empty continuation lines will become errors in a future release".to_owned()
         });
     }
     casing(file, log);
     let mut names = BTreeSet::new();
-    // What FROM is when the build is given nothing.
+    // Evaluate the global arguments with their default values only.
     let nothing = PlanOptions { arguments: BTreeMap::new(), ..options.clone() };
     let defaults = file.globals(&nothing, plan.target).ok();
     for stage in &file.stages {
@@ -24,7 +24,7 @@ pub(super) fn check(file: &Dockerfile, plan: &Plan, options: &PlanOptions, log: 
             named(stage, name, log);
             if !names.insert(name) {
                 log.warn("DuplicateStageName", &stage.place, &stage.comments, || {
-                    format!("another stage is named {name:?}, too")
+                    format!("duplicate stage name {name:?}")
                 });
             }
         }
@@ -34,7 +34,7 @@ pub(super) fn check(file: &Dockerfile, plan: &Plan, options: &PlanOptions, log: 
     descriptions(file, log);
 }
 
-/// All instructions in upper case, or all in lower case: what most have.
+/// Warns about instructions whose case differs from that of the majority.
 fn casing(file: &Dockerfile, log: &mut Log<'_>) {
     let mut all: Vec<(&Place, &[String], &str)> = Vec::new();
     for stage in &file.stages {
@@ -52,7 +52,7 @@ fn casing(file: &Dockerfile, log: &mut Log<'_>) {
         if lower > upper { (is_lower, "lower") } else { (is_upper, "upper") };
     for (place, comments, name) in all.into_iter().filter(|(.., name)| !fits(name)) {
         log.warn("ConsistentInstructionCasing", place, comments, || {
-            format!("{name} is not in {want} case as most instructions are")
+            format!("{name} should be in {want} case to match the other instructions")
         });
     }
 }
@@ -71,17 +71,17 @@ fn named(stage: &Stage, name: &str, log: &mut Log<'_>) {
     let [from, .., word, own] = written[..] else { return };
     if own != name {
         log.warn("StageNameCasing", place, comments, || {
-            format!("the stage's name {own:?} should be in lower case")
+            format!("stage name {own:?} should be in lower case")
         });
     }
     if (is_lower(from) && !is_lower(word)) || (is_upper(from) && !is_upper(word)) {
         log.warn("FromAsCasing", place, comments, || {
-            format!("{from} and {word} are not in the same case")
+            format!("{from} and {word} should use the same case")
         });
     }
     if matches!(name, "context" | "scratch") {
         log.warn("ReservedStageName", place, comments, || {
-            format!("{name:?} means something else already: the stage needs another name")
+            format!("stage name {name:?} is reserved; choose another name")
         });
     }
 }
@@ -91,7 +91,7 @@ fn arguments(stage: &Stage, globals: &Scope, defaults: Option<&Scope>, log: &mut
         for name in text.variables().into_iter().filter(|name| !globals.knows(name)) {
             log.warn("UndefinedArgInFrom", text.place(), &stage.comments, || {
                 let near = did_you_mean(&name, globals.names());
-                format!("no ARG above the first FROM declares {}{near}", shortened(&name))
+                format!("{} is not declared by an ARG before the first FROM{near}", shortened(&name))
             });
         }
     }
@@ -99,12 +99,12 @@ fn arguments(stage: &Stage, globals: &Scope, defaults: Option<&Scope>, log: &mut
     if base.is_some_and(|base| !is_image(&base)) && !stage.base.variables().is_empty() {
         log.warn("InvalidDefaultArgInFrom", stage.base.place(), &stage.comments, || {
             let base = shortened(stage.base.raw());
-            format!("with the defaults of its arguments, {base} is no image's name")
+            format!("{base} is not a valid image name with the default ARG values")
         });
     }
 }
 
-/// Whether a text can be an image's name as far as missing parts go.
+/// Returns whether `name` looks like an image reference. Only checks for missing components.
 fn is_image(name: &str) -> bool {
     let (name, digest) = name.split_once('@').unwrap_or((name, "sha256:"));
     let (folders, last) = name.rsplit_once('/').unwrap_or(("docker.io", name));
@@ -125,20 +125,20 @@ fn platform(stage: &Stage, globals: &Scope, log: &mut Log<'_>) {
     if variables.iter().eq(["TARGETPLATFORM"]) && globals.get("TARGETPLATFORM") == Some(&value[..])
     {
         log.warn("RedundantTargetPlatform", place, comments, || {
-            format!("--platform={} changes nothing: it is the default", platform.raw())
+            format!("--platform={} is redundant because it is the default", platform.raw())
         });
     }
-    // A stage that is named after its platform is meant for it.
+    // A constant platform is intentional if the stage is named after it.
     let name = stage.name.as_deref().unwrap_or_default();
     let is_named = value.split('/').take(2).any(|part| !part.is_empty() && name.contains(part));
     if variables.is_empty() && !is_named {
         log.warn("FromPlatformFlagConstDisallowed", place, comments, || {
-            format!("--platform={value} is the same whatever the build is for")
+            format!("--platform={value} is a constant and ignores the build's target platform")
         });
     }
 }
 
-/// The comment above a named stage or an argument is taken for its description.
+/// Checks that a comment above a named stage or an ARG is formatted as its description.
 fn descriptions(file: &Dockerfile, log: &mut Log<'_>) {
     let mut check = |place: &Place, comments: &[String], kind: &str, names: &[&str]| {
         let Some(last) = comments.last() else { return };

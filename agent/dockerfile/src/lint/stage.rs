@@ -1,4 +1,4 @@
-//! Rules that depend on what a stage has said before.
+//! Lint rules that depend on the preceding instructions of a stage.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::{
     StageState,
 };
 
-/// Parts of names whose values are secrets, unless another part says that it is only about one.
+/// Words that mark a variable name as a secret, unless the name also contains one of `NO_SECRETS`.
 const SECRETS: [&str; 10] = [
     "apikey",
     "auth",
@@ -28,14 +28,15 @@ const SECRETS: [&str; 10] = [
 ];
 const NO_SECRETS: [&str; 3] = ["public", "file", "version"];
 
-/// A stage as far as it has been gone through.
+/// Lint state accumulated while walking a stage.
 #[derive(Clone)]
 struct Seen<'a> {
     state: StageState,
-    /// All variables are known, also those of the base.
+    /// Whether all variables are known, including those of the base image.
     is_known: bool,
     has_folder: bool,
-    /// Instructions of which only the last one counts, by their names.
+    /// The latest CMD, ENTRYPOINT and HEALTHCHECK by instruction name. Only the last of each takes
+    /// effect.
     last: BTreeMap<&'static str, &'a Instruction>,
 }
 
@@ -65,14 +66,14 @@ pub(super) fn check(
                 last: BTreeMap::new(),
             },
         };
-        // Whoever builds says so.
+        // The builder reports this error.
         if seen.state.count(0, &stage.place).is_err() {
             continue;
         }
         let triggers = seen.state.take_triggers(stage).unwrap_or_default();
         let mut goes_on = triggers.iter().all(|trigger| seen.state.apply(trigger).is_ok());
         for instruction in &stage.instructions {
-            // Nothing comes of the stage from here on: whoever builds it says what is wrong.
+            // The stage is invalid from here on. The builder reports the error.
             if !goes_on {
                 break;
             }
@@ -108,7 +109,7 @@ impl<'a> Seen<'a> {
             Kind::Entrypoint(command) => self.command("ENTRYPOINT", command, instruction, log),
             Kind::HealthCheck(_) => self.once("HEALTHCHECK", instruction, log),
             Kind::Maintainer(_) => log.warn("MaintainerDeprecated", place, comments, || {
-                "want LABEL org.opencontainers.image.authors=… instead of MAINTAINER".to_owned()
+                "MAINTAINER is deprecated; use LABEL org.opencontainers.image.authors=… instead".to_owned()
             }),
             Kind::Expose(ports) => {
                 for text in ports {
@@ -121,7 +122,8 @@ impl<'a> Seen<'a> {
                 if !self.has_folder && !path.starts_with('/') {
                     log.warn("WorkdirRelativePath", text.place(), comments, || {
                         let path = shortened(&path);
-                        format!("{path:?} begins wherever the base image's folder is: want /{path}")
+                        format!("relative path {path:?} depends on the base image's working \
+                             directory; use /{path}")
                     });
                 }
                 self.has_folder = true;
@@ -139,7 +141,7 @@ impl<'a> Seen<'a> {
             for name in names.iter().filter(|name| !scope.knows(name)) {
                 log.warn("UndefinedVar", place, &instruction.comments, || {
                     let near = did_you_mean(name, scope.names());
-                    format!("${} has no value here{near}", shortened(name))
+                    format!("undefined variable ${}{near}", shortened(name))
                 });
             }
         }
@@ -157,8 +159,8 @@ impl<'a> Seen<'a> {
         if matches!(command, Command::Shell(_)) && !has_shell {
             log.warn("JSONArgsRecommended", &instruction.place, &instruction.comments, || {
                 format!(
-                    "a shell runs this and keeps signals from it, so that it is killed instead of stopped: want \
-                     {name} [\"PROGRAM\", \"ARGUMENT\"]"
+                    "in shell form the process receives no signals and cannot stop gracefully; \
+                     use {name} [\"PROGRAM\", \"ARGUMENT\"]"
                 )
             });
         }
@@ -168,7 +170,7 @@ impl<'a> Seen<'a> {
         if let Some(before) = self.last.insert(name, instruction) {
             log.warn("MultipleInstructionsDisallowed", &before.place, &before.comments, || {
                 let line = instruction.place.line();
-                format!("this {name} does nothing, as line {line} has another one")
+                format!("this {name} has no effect because line {line} overrides it")
             });
         }
     }
@@ -181,7 +183,8 @@ fn secret(kind: &str, name: &str, place: &Place, comments: &[String], log: &mut 
     if has(&SECRETS) && !has(&NO_SECRETS) {
         log.warn("SecretsUsedInArgOrEnv", place, comments, || {
             let name = shortened(name);
-            format!("whoever has the image can read {kind} {name}: want RUN --mount=type=secret,id={name}")
+            format!("{kind} {name} is readable by anyone who has the image; use RUN \
+                 --mount=type=secret,id={name}")
         });
     }
 }
@@ -189,7 +192,7 @@ fn secret(kind: &str, name: &str, place: &Place, comments: &[String], log: &mut 
 fn legacy(kind: &str, pairs: &[Pair], comments: &[String], log: &mut Log<'_>) {
     for pair in pairs.iter().filter(|pair| pair.legacy) {
         log.warn("LegacyKeyValueFormat", pair.name.place(), comments, || {
-            format!("want {kind} {}=VALUE, with a =", shortened(pair.name.raw()))
+            format!("the space-separated format is deprecated; use {kind} {}=VALUE", shortened(pair.name.raw()))
         });
     }
 }
@@ -203,14 +206,14 @@ fn exposed(port: &str, place: &Place, comments: &[String], log: &mut Log<'_>) {
     if port.contains(':') {
         log.warn("ExposeInvalidFormat", place, comments, || {
             format!(
-                "EXPOSE has only the container's port, without what {:?} has before",
+                "EXPOSE takes only a container port; remove the host address and port from {:?}",
                 shortened(port)
             )
         });
     }
 }
 
-/// Sources that the context leaves out.
+/// Warns about COPY and ADD sources that `.dockerignore` excludes.
 fn ignored(
     state: &StageState,
     files: &Files,
@@ -230,13 +233,13 @@ fn ignored(
         let path = path.trim_start_matches('/');
         let is_ignored = match path {
             "" | "." => ignore.has_all() && !has_exceptions,
-            // Some of what it means may be an exception.
+            // The wildcard may match a path that a `!` rule re-includes.
             path if has_exceptions && path.contains(['*', '?', '[']) => false,
             path => ignore.ignores_all_of(path),
         };
         if is_ignored {
             log.warn("CopyIgnoredFile", text.place(), comments, || {
-                format!("{kind} finds no {:?}: .dockerignore leaves it out", shortened(path))
+                format!("{kind} source {:?} is excluded by .dockerignore", shortened(path))
             });
         }
     }

@@ -23,7 +23,7 @@ COPY --from=nginx:1 /b /
 ";
 
 #[test]
-fn only_what_a_target_needs_is_built() {
+fn plans_only_required_stages() {
     let last = plan(FILE, &PlanOptions::default()).unwrap();
     assert_eq!((last.target, &last.order[..]), (4, &[0, 2, 4][..]));
     assert_eq!(last.stages[2].base, Origin::Stage(0));
@@ -31,11 +31,11 @@ fn only_what_a_target_needs_is_built() {
     assert_eq!(plan(FILE, &target("TEST")).unwrap().order, [0, 2, 3]);
     assert_eq!(plan(FILE, &target("1")).unwrap().order, [1]);
     let error = plan(FILE, &target("biuld")).unwrap_err();
-    assert!(error.contains("\"biuld\" (did you mean build?): want build, test, tools"), "{error}");
+    assert!(error.contains("\"biuld\" (did you mean build?): expected build, test, tools"), "{error}");
 }
 
 #[test]
-fn a_context_stands_for_a_stage_or_an_image_of_its_name() {
+fn named_context_overrides_stage_or_image() {
     let contexts = ["build", "nginx:1"].map(str::to_owned).into();
     let plan = plan(FILE, &PlanOptions { contexts, ..PlanOptions::default() }).unwrap();
     assert!(plan.stages[2].is_replaced && plan.stages[2].needs.is_empty());
@@ -48,7 +48,7 @@ fn a_context_stands_for_a_stage_or_an_image_of_its_name() {
 }
 
 #[test]
-fn a_name_means_the_nearest_stage_above() {
+fn name_resolves_to_nearest_earlier_stage() {
     let text = "FROM a AS x\nFROM x AS x\nFROM x AS y\nFROM c AS x\nFROM y\n";
     let plan = plan(text, &PlanOptions::default()).unwrap();
     assert_eq!(plan.order, [0, 1, 2, 4]);
@@ -56,14 +56,14 @@ fn a_name_means_the_nearest_stage_above() {
 }
 
 #[test]
-fn no_stage_waits_for_itself() {
+fn rejects_self_and_forward_references() {
     for (text, message) in [
-        ("FROM a AS x\nCOPY --from=x /a /\n", "Dockerfile:2:1: this is the stage itself"),
-        ("FROM a\nCOPY --from=0 /a /\n", "Dockerfile:2:1: this is the stage itself"),
-        ("FROM a\nCOPY --from=7 /a /\n", "Dockerfile:2:1: there is no stage 7"),
+        ("FROM a AS x\nCOPY --from=x /a /\n", "Dockerfile:2:1: stage refers to itself"),
+        ("FROM a\nCOPY --from=0 /a /\n", "Dockerfile:2:1: stage refers to itself"),
+        ("FROM a\nCOPY --from=7 /a /\n", "Dockerfile:2:1: stage 7 does not exist"),
         (
             "FROM a AS x\nRUN --mount=from=y,target=/y a\nFROM a AS y\nCOPY --from=x /a /\n",
-            "Dockerfile:2:1: stage 1 comes later",
+            "Dockerfile:2:1: stage 1 is defined later",
         ),
     ] {
         let error = plan(text, &PlanOptions::default()).unwrap_err();
@@ -72,7 +72,7 @@ fn no_stage_waits_for_itself() {
 }
 
 #[test]
-fn from_has_the_arguments_above_it_and_the_platforms() {
+fn from_expands_global_and_platform_args() {
     let text = "ARG TAG=1\nARG BASE=debian:$TAG\nARG EMPTY\nFROM --platform=$BUILDPLATFORM $BASE-$TARGETARCH$TARGETVARIANT\n";
     let options = PlanOptions {
         arguments: [("TAG".to_owned(), "2".to_owned())].into(),

@@ -1,5 +1,5 @@
-//! What moby/buildkit's lexer is tested with (`shell/envVarTest`, `shell/wordsTest`, `shell/lex_test.go`), in our
-//! own order.
+//! Test cases adapted from moby/buildkit (`shell/envVarTest`, `shell/wordsTest`,
+//! `shell/lex_test.go`).
 
 use super::*;
 
@@ -46,12 +46,12 @@ fn quotes_and_escapes() {
         ],
     );
     for text in ["he'llo", r"he\\'llo", "\"hello", r#""hello\""#, "'hello"] {
-        assert!(expand(text, HOME).unwrap_err().contains("no other one"), "{text}");
+        assert!(expand(text, HOME).unwrap_err().contains("unterminated quote"), "{text}");
     }
 }
 
 #[test]
-fn values_and_what_stands_for_them() {
+fn expands_variables_and_defaults() {
     assert_expands(
         HOME,
         &[
@@ -103,7 +103,7 @@ fn values_and_what_stands_for_them() {
 }
 
 #[test]
-fn parts_of_values() {
+fn trims_and_replaces_by_pattern() {
     for (value, text, want) in [
         (r"()[]{}^$.*?|\x", r"${A#()[]{\}^$.\*\?|\\}", "x"),
         ("xx**", r"${A%%\**}", "xx"),
@@ -125,7 +125,7 @@ fn parts_of_values() {
 }
 
 #[test]
-fn words_are_split_by_spaces_that_nobody_quotes() {
+fn splits_words_on_unquoted_whitespace() {
     let environment =
         [("hi", "hi"), ("space", "abc  def"), ("leading", "  ab c"), ("trailing", "ab c   ")];
     let find = |name: &str| environment.iter().find(|(own, _)| *own == name);
@@ -150,21 +150,21 @@ fn words_are_split_by_spaces_that_nobody_quotes() {
 }
 
 #[test]
-fn nothing_grows_or_nests_without_end() {
+fn limits_size_and_nesting() {
     let large = "x".repeat(1 << 20);
     assert!(expand("$A$A", &[("A", &large)]).unwrap_err().contains("larger than 1 MiB"));
     assert!(expand("\"$A$A\"", &[("A", &large)]).is_err());
     assert!(expand("${A//x/yyy}", &[("A", &large)]).is_err());
     assert!(expand(&format!("${{A%{}}}", "*a".repeat(99)), &[("A", &large)]).is_err());
-    assert!(expand(&"${A:-".repeat(1 << 18), &[]).unwrap_err().contains("within each other"));
+    assert!(expand(&"${A:-".repeat(1 << 18), &[]).unwrap_err().contains("levels deep"));
 }
 
 #[test]
-fn words_that_keep_nothing_have_a_bound_on_their_work_together() {
+fn expansions_without_output_count_against_budget() {
     let effort = Effort::default();
     let mut lookup = |name: &str| (name == "A").then(|| "a".repeat(1 << 19));
     let mut expand = |_| word("${N:+$A}", Style::new('\\'), &effort, &mut lookup);
     assert_eq!(expand(0).unwrap(), "");
     let refused = (0..1000).map(expand).find_map(Result::err).unwrap();
-    assert!(refused.to_string().contains("too much work"), "{refused}");
+    assert!(refused.to_string().contains("expansion limit exceeded"), "{refused}");
 }

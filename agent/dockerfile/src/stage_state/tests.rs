@@ -1,7 +1,8 @@
 use super::*;
 use crate::{Dockerfile, Owner, PlanOptions, Sharing};
 
-/// The last stage after all its instructions, and its last RUN's own state.
+/// Evaluates a Dockerfile. Returns the final state of the last stage, and each RUN with the state
+/// before it.
 fn follow(text: &str, arguments: &[(&str, &str)]) -> (StageState, Vec<(StageState, Run)>) {
     let file = Dockerfile::parse("Dockerfile", text).unwrap();
     let arguments = arguments.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
@@ -35,7 +36,7 @@ fn value(text: &str, arguments: &[(&str, &str)], name: &str) -> Option<String> {
 }
 
 #[test]
-fn an_argument_is_what_the_build_was_given_or_its_default_or_the_global_one() {
+fn arg_prefers_build_arg_then_default_then_global() {
     let text =
         "ARG A=1\nARG B=2\nFROM scratch\nARG A\nARG B=3\nARG C=$A$B\nARG D\nARG TARGETARCH\n";
     let of = |name, arguments: &[(&str, &str)]| value(text, arguments, name);
@@ -44,23 +45,23 @@ fn an_argument_is_what_the_build_was_given_or_its_default_or_the_global_one() {
     assert_eq!(of("C", &[("A", "4"), ("B", "5")]).as_deref(), Some("45"));
     assert_eq!(of("D", &[]), None);
     assert_eq!(of("TARGETARCH", &[]).as_deref(), Some("amd64"));
-    assert_eq!(of("TARGETOS", &[]), None, "nobody has asked for it");
+    assert_eq!(of("TARGETOS", &[]), None, "the stage does not declare it");
     assert_eq!(value("FROM scratch\n", &[("A", "1")], "A"), None);
 }
 
 #[test]
-fn of_env_and_arg_the_later_one_counts_and_stages_hand_both_on() {
+fn later_env_or_arg_wins_and_both_are_inherited() {
     let text =
         "FROM scratch AS a\nARG A=1\nENV A=2\nENV B=3\nARG B=4\nFROM a\nENV C=$A$B A=5 D=$A\n";
     let (state, _) = follow(text, &[("B", "6")]);
     assert_eq!(state.scope().get("C"), Some("26"));
-    assert_eq!(state.scope().get("D"), Some("2"), "values are those before the instruction");
+    assert_eq!(state.scope().get("D"), Some("2"), "expansion uses the values from before the instruction");
     let environment = texts(state.config(), "Env");
     assert_eq!(environment[1..], ["A=5", "B=3", "C=26", "D=2"], "the image has no ARG");
 }
 
 #[test]
-fn proxies_need_no_arg_and_are_in_no_key() {
+fn proxy_args_are_predefined_and_not_in_cache_key() {
     let (_, runs) = follow("FROM scratch\nARG A=1\nRUN a\n", &[("HTTP_PROXY", "http://p")]);
     let scope = runs[0].0.scope();
     assert_eq!(scope.proxies(), ["HTTP_PROXY=http://p", "http_proxy=http://p"]);
@@ -69,7 +70,7 @@ fn proxies_need_no_arg_and_are_in_no_key() {
 }
 
 #[test]
-fn a_step_depends_on_the_variables_that_it_names() {
+fn step_depends_on_referenced_variables() {
     let file =
         Dockerfile::parse("Dockerfile", "FROM scratch\nCOPY a$A ${B:-$C} /\nRUN a\n").unwrap();
     let mut state = StageState::new(&Scope::default(), RunConfig::new());
@@ -85,7 +86,7 @@ fn a_step_depends_on_the_variables_that_it_names() {
 }
 
 #[test]
-fn an_entrypoint_forgets_the_command_of_the_base_but_not_of_its_stage() {
+fn entrypoint_resets_only_inherited_cmd() {
     let base = "FROM scratch AS a\nCMD [\"x\"]\nFROM a\n";
     for (lines, command) in [
         ("ENTRYPOINT [\"e\"]\n", Value::Null),
@@ -99,7 +100,7 @@ fn an_entrypoint_forgets_the_command_of_the_base_but_not_of_its_stage() {
 }
 
 #[test]
-fn what_a_base_puts_off_comes_before_the_stages_own_and_not_again_after() {
+fn onbuild_triggers_run_first_and_only_once() {
     let text = "FROM scratch AS a\nONBUILD ENV A=1\nFROM a AS b\nENV B=$A\nFROM b\n";
     let (state, _) = follow(text, &[]);
     assert_eq!(state.scope().get("B"), Some("1"));
@@ -107,7 +108,7 @@ fn what_a_base_puts_off_comes_before_the_stages_own_and_not_again_after() {
 }
 
 #[test]
-fn a_run_is_a_line_a_list_or_what_stands_below_it() {
+fn run_supports_shell_exec_and_heredoc_forms() {
     let text = "FROM scratch\nSHELL [\"/bin/bash\", \"-c\"]\nRUN a \\\n  # no\n  b\nRUN [\"a\", \"b\"]\n\
                 RUN <<-EOF\n\tset -e\n\techo $A\n\tEOF\nRUN <<EOF\n#!/usr/bin/python3\nprint(1)\nEOF\n\
                 RUN cat <<A <<'B' >c\n1\nA\n2\nB\n";
@@ -123,7 +124,7 @@ fn a_run_is_a_line_a_list_or_what_stands_below_it() {
 }
 
 #[test]
-fn mounts_have_their_defaults_and_paths_from_the_root() {
+fn mounts_get_defaults_and_absolute_paths() {
     let text = "FROM scratch\nWORKDIR /app\nARG ID=c\nRUN --mount=type=cache,id=$ID,target=.cache,sharing=locked \
                 --mount=target=src,rw --mount=type=tmpfs,target=/tmp,size=1m --mount=type=secret,id=a/b \
                 --mount=type=secret,id=t,env=TOKEN,required --mount=type=ssh a\n";
@@ -162,7 +163,7 @@ fn mounts_have_their_defaults_and_paths_from_the_root() {
 }
 
 #[test]
-fn no_short_line_is_work_without_end() {
+fn expensive_instructions_hit_expansion_limit() {
     let many: String = (0..9000).map(|number| format!(" V{number}=")).collect();
     for lines in [
         format!("EXPOSE{}", " 1-65535".repeat(33)),
@@ -172,10 +173,10 @@ fn no_short_line_is_work_without_end() {
         let plan = file.plan(&PlanOptions::default()).unwrap();
         let mut state = StageState::new(&plan.globals, RunConfig::new());
         let refused = file.stages[0].instructions.iter().find_map(|one| state.apply(one).err());
-        assert!(refused.unwrap().to_string().contains("too much work"));
+        assert!(refused.unwrap().to_string().contains("expansion limit exceeded"));
     }
     let text =
         format!("FROM scratch AS a\n{}{}", "ONBUILD RUN x\n".repeat(1000), "FROM a\n".repeat(300));
     let refused = Dockerfile::parse("Dockerfile", &text).unwrap().plan(&PlanOptions::default());
-    assert!(refused.err().unwrap().to_string().contains("too much work"));
+    assert!(refused.err().unwrap().to_string().contains("expansion limit exceeded"));
 }

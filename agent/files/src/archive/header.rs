@@ -1,14 +1,15 @@
-//! Fields of tar headers: numbers in two notations, and the checksum.
+//! Decodes the numeric fields and the checksum of tar headers.
 
 use super::TarError;
 use crate::truncate::excerpt_of;
 
-/// Octal digits, or a big-endian binary number when the first bit is set; blank means zero.
+/// Parses an octal field, or a big-endian binary field if the high bit is set. A blank field is
+/// zero.
 pub(super) fn number(field: &[u8]) -> Option<i64> {
     if field[0] & 0x80 != 0 {
         let negative = field[0] & 0x40 != 0;
         let first = i128::from(field[0] & 0x3f) - if negative { 0x40 } else { 0 };
-        // Twelve bytes at most: no overflow.
+        // Fields are at most 12 bytes long, so this cannot overflow.
         let value = field[1..].iter().fold(first, |value, b| value * 256 + i128::from(*b));
         return i64::try_from(value).ok();
     }
@@ -19,7 +20,7 @@ pub(super) fn number(field: &[u8]) -> Option<i64> {
     }
 }
 
-/// A number that can't be negative; `name` and the entry's path are for the error.
+/// Parses a non-negative numeric field. `header` and `name` are used in the error.
 pub(super) fn positive(
     header: &tar::Header,
     name: &'static str,
@@ -30,7 +31,8 @@ pub(super) fn positive(
         .ok_or_else(|| TarError::Number { path: excerpt_of(&header.path_bytes()), field: name })
 }
 
-/// The sum of all bytes, the checksum's own taken as blanks. Old writers summed signed bytes.
+/// Verifies the checksum: the sum of all header bytes, with the checksum field counted as spaces.
+/// Also accepts the signed sum that old writers produce.
 pub(super) fn has_checksum(header: &tar::Header) -> bool {
     let bytes = header.as_bytes();
     let sum = |signed: bool| -> i64 {

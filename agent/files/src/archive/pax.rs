@@ -1,7 +1,7 @@
-//! Extended headers of tar archives (POSIX.1-2017, pax, "pax Extended Header").
+//! Parses pax extended headers (POSIX.1-2017, pax, "pax Extended Header").
 //!
-//! A record is `LENGTH KEY=VALUE\n`. Values are bytes: extended attributes hold newlines and
-//! zeros, so records are cut by their length and never by line.
+//! A record is `LENGTH KEY=VALUE\n`. Xattr values can contain newlines and NUL bytes, so records
+//! must be split by length, never by line.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::TarError;
 
 const XATTR: &[u8] = b"SCHILY.xattr.";
 
-/// What extended headers say about the entry that follows them.
+/// Metadata from extended headers, which applies to the next entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Extended {
     pub(super) path: Option<Vec<u8>>,
@@ -17,24 +17,24 @@ pub(super) struct Extended {
     pub(super) size: Option<u64>,
     pub(super) uid: Option<u64>,
     pub(super) gid: Option<u64>,
-    /// Seconds and nanoseconds since 1970.
+    /// The modification time as seconds and nanoseconds since the Unix epoch.
     pub(super) mtime: Option<(i64, u32)>,
     pub(super) xattrs: BTreeMap<Vec<u8>, Vec<u8>>,
     pub(super) sparse: PaxSparse,
 }
 
-/// GNU's sparse files in pax headers, versions 0.0, 0.1 and 1.0.
+/// GNU sparse file metadata from pax headers (formats 0.0, 0.1 and 1.0).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct PaxSparse {
     pub(super) major: Option<u64>,
     pub(super) name: Option<Vec<u8>>,
     pub(super) size: Option<u64>,
-    /// Offsets and lengths, in turn.
+    /// Alternating segment offsets and lengths.
     pub(super) numbers: Vec<u64>,
 }
 
 impl Extended {
-    /// Takes in the records of one header; a later record wins over an earlier one.
+    /// Parses the records of one header. Later records override earlier records.
     pub(super) fn read(&mut self, mut bytes: &[u8]) -> Result<(), TarError> {
         while !bytes.is_empty() {
             // Some writers fill the block with zeros.
@@ -88,13 +88,14 @@ fn split_record(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((&bytes[space + 1..length - 1], &bytes[length..]))
 }
 
-/// A number of digits only: no sign, no blanks.
+/// Parses an unsigned decimal number, rejecting signs and whitespace.
 pub(super) fn decimal(text: &[u8]) -> Result<u64, TarError> {
     let digits = std::str::from_utf8(text).ok().filter(|text| !text.starts_with('+'));
     digits.and_then(|text| text.parse().ok()).ok_or(TarError::Pax)
 }
 
-/// `-12.5` is half a second before twelve seconds before 1970.
+/// Parses a pax timestamp into seconds and non-negative nanoseconds: `-12.5` becomes
+/// `(-13, 500_000_000)`.
 fn time(text: &[u8]) -> Result<(i64, u32), TarError> {
     let text = std::str::from_utf8(text).map_err(|_| TarError::Pax)?;
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_keeps_its_newlines_and_zeros() {
+    fn value_preserves_newlines_and_nuls() {
         let capability = b"\x01\n\x00\x02=\n4 x";
         let bytes =
             [record(b"SCHILY.xattr.security.capability", capability), record(b"path", b"a/b")]
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_records_are_refused() {
+    fn rejects_malformed_records() {
         for bytes in [&b"5"[..], b"0 a=b\n", b"99 a=b\n", b"6 a=bc", b"6 abc\n", b"+6 a=b\n"] {
             assert!(Extended::default().read(bytes).is_err(), "{bytes:?}");
         }
@@ -163,12 +164,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_input_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let _ = Extended::default().read(&bytes);
         }
 
         #[test]
-        fn any_path_comes_back(path in proptest::collection::vec(any::<u8>(), 1..300)) {
+        fn path_round_trips(path in proptest::collection::vec(any::<u8>(), 1..300)) {
             let mut extended = Extended::default();
             extended.read(&record(b"path", &path)).unwrap();
             prop_assert_eq!(extended.path, Some(path));

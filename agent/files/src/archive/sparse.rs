@@ -1,24 +1,24 @@
-//! Sparse files in tar archives: which parts of a file are stored.
+//! Parses and validates the sparse file maps of tar archives.
 //!
-//! Four ways to say it: GNU's old header, and versions 0.0, 0.1 and 1.0 in pax headers. All end
-//! up as [`Segment`]s that are in order, inside the file and exactly as long as what is stored.
+//! There are four formats: the old GNU header and pax versions 0.0, 0.1 and 1.0. All are converted
+//! to [`Segment`]s that are sorted, lie within the file and add up to the stored size.
 
 use super::TarError;
 use super::pax::decimal;
 
-/// Ends of a map that no honest archive reaches: about 43,000 segments.
+/// Maximum size of a sparse map in bytes, enough for about 43,000 segments.
 pub(super) const MAX_MAP: usize = 1 << 20;
 
-/// A stored part of a file; between segments are holes.
+/// A data region of a sparse file. The gaps between segments are holes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Segment {
-    /// Where in the file it begins, in bytes.
+    /// The byte offset in the file.
     pub offset: u64,
-    /// Its bytes.
+    /// The length in bytes.
     pub length: u64,
 }
 
-/// Pairs of offset and length as segments.
+/// Converts alternating offsets and lengths into segments.
 pub(super) fn from_numbers(numbers: &[u64]) -> Result<Vec<Segment>, TarError> {
     if !numbers.len().is_multiple_of(2) {
         return Err(TarError::Sparse);
@@ -26,18 +26,19 @@ pub(super) fn from_numbers(numbers: &[u64]) -> Result<Vec<Segment>, TarError> {
     Ok(numbers.chunks(2).map(|pair| Segment { offset: pair[0], length: pair[1] }).collect())
 }
 
-/// The map that version 1.0 stores before the data: a count, then the pairs, a line each. It comes
-/// in blocks and is read when all of its lines are there, once.
+/// An incremental parser for the format 1.0 map that precedes the file data: a segment count
+/// followed by offsets and lengths, one number per line. Blocks are buffered and parsed once all
+/// lines have arrived.
 #[derive(Default)]
 pub(super) struct Map {
     text: Vec<u8>,
     lines: usize,
-    /// Lines that there must be; known when the first of them is.
+    /// The expected number of lines, known once the first line is complete.
     wanted: Option<usize>,
 }
 
 impl Map {
-    /// Takes a block in. Returns nothing while lines are missing.
+    /// Appends a block. Returns the segments once the map is complete.
     pub(super) fn add(&mut self, block: &[u8]) -> Result<Option<Vec<Segment>>, TarError> {
         if self.text.len() >= MAX_MAP {
             return Err(TarError::Sparse);
@@ -64,7 +65,8 @@ impl Map {
     }
 }
 
-/// Are the segments in order, inside a file of `size`, and as long as the `stored` bytes?
+/// Checks that the segments are sorted, do not overlap, fit in `size` bytes and add up to `stored`
+/// bytes.
 pub(super) fn check(segments: &[Segment], size: u64, stored: u64) -> Result<(), TarError> {
     let mut end = 0;
     let mut total = 0u64;
@@ -83,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_map_is_read_only_when_it_is_whole() {
+    fn parses_map_once_complete() {
         let read = |blocks: &[&[u8]]| {
             let mut map = Map::default();
             blocks.iter().map(|block| map.add(block)).last().unwrap()
@@ -99,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn maps_that_overlap_or_lie_about_lengths_are_refused() {
+    fn rejects_overlapping_or_inconsistent_segments() {
         let at = |offset, length| Segment { offset, length };
         check(&[at(0, 4), at(8, 4)], 12, 8).unwrap();
         for (segments, size, stored) in [

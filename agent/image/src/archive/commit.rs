@@ -1,4 +1,4 @@
-//! Commits: an image of a snapshot's layers and of what was written on top of them.
+//! Creates an image from a container snapshot and its parent layers (`docker commit`).
 
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
@@ -24,39 +24,40 @@ use crate::task::cancel::Stop;
 const PIECE: usize = 256 << 10;
 const PIECES: usize = 8;
 
-/// What to make of a snapshot.
+/// Options for committing a snapshot.
 #[derive(Debug, Clone, Default)]
 pub struct CommitOptions {
-    /// The configuration to go on from, as images have it; empty: one for this host with nothing set.
+    /// The base image config as JSON. If empty, a blank config for the host platform is used.
     pub config: String,
-    /// The name and tag that the image gets; none: it has its id alone.
+    /// The name and tag of the new image, or `None` to leave it untagged.
     pub reference: Option<Reference>,
-    /// Instructions of a Dockerfile that change how it is run, such as `ENV A=b`.
+    /// Dockerfile instructions to apply to the config, such as `ENV A=b`.
     pub changes: Vec<String>,
-    /// Who has made it.
+    /// The image author.
     pub author: String,
-    /// Why.
+    /// The commit message.
     pub comment: String,
-    /// What has written the new layer.
+    /// The command that created the layer, for the image history.
     pub created_by: String,
-    /// Paths, from the root and without a slash, that are the container's and not the image's.
+    /// Container-specific paths to omit from the layer, without a leading slash.
     pub left_out: Vec<String>,
 }
 
 impl ImageStore {
-    /// Makes an image of a snapshot, which stays. Nothing should write to it meanwhile. Dropped, it ends.
+    /// Creates an image from a snapshot, which is kept and should not be written to during the
+    /// commit. Dropping the future cancels the commit.
     ///
     /// # Errors
     ///
-    /// When there is no such snapshot, an option is wrong, something in it can't be in a layer, the disk is full, or
-    /// a file says that it is larger than that.
+    /// Fails if the snapshot does not exist, an option is invalid, a file cannot be stored in a
+    /// layer, the disk is full, or a file's apparent size exceeds the disk.
     pub async fn commit(
         &self,
         snapshot: &str,
         options: CommitOptions,
     ) -> Result<Image, ImageError> {
         let id = snapshot.to_owned();
-        // A thread is not dropped with who waits for it.
+        // Dropping the future does not stop the blocking thread, so the thread polls this handle.
         let waiting = Arc::new(());
         let waits = Arc::downgrade(&waiting);
         let is_wanted = move || waits.strong_count() > 0;
@@ -71,7 +72,7 @@ impl ImageStore {
             let _parents = Lease::new(store, parents.layers.clone());
             let left_out: Vec<&str> = options.left_out.iter().map(String::as_str).collect();
             let (layer, _lease) = pack_layer(store, &snapshot.upper, &left_out, is_wanted)?;
-            // What was taken away while it was packed may be missing in it.
+            // If the snapshot was removed during packing, the layer may be incomplete.
             if store.content.snapshot(&id).is_none() {
                 return Err(ImageError::NoSnapshot(id));
             }
@@ -103,7 +104,7 @@ impl CommitOptions {
             return Ok(assemble::configuration_for(&Platform::host()));
         }
         serde_json::from_str(&self.config).map_err(|error| ImageError::Manifest {
-            image: "to go on from".to_owned(),
+            image: "used as the base".to_owned(),
             what: "configuration",
             source: ManifestError::Json(error.to_string()),
         })
@@ -120,7 +121,7 @@ impl CommitOptions {
     }
 }
 
-/// Packs what overlayfs has written to a folder and makes it a layer, which the lease keeps.
+/// Packs an overlayfs upper directory into a layer and returns it with a lease.
 fn pack_layer(
     store: &Arc<Inner>,
     upper: &Path,
@@ -135,7 +136,7 @@ fn pack_layer(
     });
     match (packed, received) {
         (Ok(Ok(())), Ok(layer)) => Ok(layer),
-        // The disk that has filled up explains more than that nobody took the rest.
+        // Prefer the receiver's error, such as a full disk, over the resulting broken pipe.
         (_, Err(IntakeError::Other(error))) => Err(error),
         (Ok(Err(error)), _) => Err(error.into()),
         (_, Err(IntakeError::Content(source))) => Err(ImageError::Commit { source }),
@@ -157,14 +158,14 @@ fn compress(
         .into_inner()
         .finish()
         .and_then(|pieces| pieces.into_inner().map_err(|e| e.into_error()));
-    // Whoever takes it knows better why it did not take all.
+    // On failure, the receiver has the more useful error.
     if let Ok(FeedWriter(feed)) = done {
         let _ = feed.blocking_send(Feed::End);
     }
     Ok(())
 }
 
-/// The writing end of a feed, for a thread of its own.
+/// A blocking writer that sends its data to a feed channel.
 struct FeedWriter(mpsc::Sender<Feed>);
 
 impl Write for FeedWriter {

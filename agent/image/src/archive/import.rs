@@ -1,4 +1,4 @@
-//! Imports: an image of one layer, made of a root file system's tar archive.
+//! Creates a single-layer image from a tar archive of a root filesystem (`docker import`).
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -24,35 +24,35 @@ use crate::task::cancel::Stop;
 const PIECE: usize = 256 << 10;
 const PIECES: usize = 8;
 
-/// What to make of an archive. Empty lists and nothings are left out of the image.
+/// Options for importing an archive. Empty and unset values are omitted from the image config.
 #[derive(Debug, Clone)]
 pub struct ImportOptions {
-    /// The name and tag that the image gets; none: it has its id alone.
+    /// The name and tag of the new image, or `None` to leave it untagged.
     pub reference: Option<Reference>,
     /// Arguments of the entrypoint, or the command if there is none.
     pub cmd: Vec<String>,
-    /// What to run.
+    /// The image's entrypoint.
     pub entrypoint: Vec<String>,
-    /// `NAME=VALUE`.
+    /// Environment variables as `NAME=VALUE`.
     pub env: Vec<String>,
-    /// `8080/tcp`; tcp if it says nothing.
+    /// Exposed ports, such as `8080/tcp`. The protocol defaults to TCP.
     pub expose: Vec<String>,
-    /// Where to run it.
+    /// The working directory.
     pub working_dir: Option<String>,
-    /// `USER[:GROUP]`, names or numbers.
+    /// The user as `USER[:GROUP]`, by name or ID.
     pub user: Option<String>,
-    /// Anything.
+    /// The image labels.
     pub labels: BTreeMap<String, String>,
-    /// What it runs on.
+    /// The platform that the image runs on.
     pub platform: Platform,
-    /// Instructions of a Dockerfile that change how it is run, such as `ENV A=b`.
+    /// Dockerfile instructions to apply to the config, such as `ENV A=b`.
     pub changes: Vec<String>,
-    /// What its history says.
+    /// The comment recorded in the image history.
     pub comment: String,
 }
 
 impl Default for ImportOptions {
-    /// An image for this host with nothing set.
+    /// Returns options for an untagged image with an empty config for the host platform.
     fn default() -> Self {
         Self {
             reference: None,
@@ -71,7 +71,7 @@ impl Default for ImportOptions {
 }
 
 impl ImportOptions {
-    /// The same with a name.
+    /// Creates default options for an image named `reference`.
     #[must_use]
     pub fn new(reference: Reference) -> Self {
         Self { reference: Some(reference), ..Self::default() }
@@ -114,12 +114,13 @@ impl ImportOptions {
 }
 
 impl ImageStore {
-    /// Makes an image of a tar archive of a root file system, plain or compressed with gzip, zstd, xz
-    /// or bzip2. The name is taken from whatever image had it. Dropped, it leaves nothing behind.
+    /// Creates an image from a root filesystem archive, either plain or compressed with gzip, zstd,
+    /// xz or bzip2. An existing tag is moved to the new image. Dropping the future cancels the
+    /// import and cleans up.
     ///
     /// # Errors
     ///
-    /// When an option is wrong, the archive can't be read or is damaged, or the disk is full.
+    /// Fails if an option is invalid, the archive is unreadable or corrupt, or the disk is full.
     pub async fn import(
         &self,
         mut reader: impl AsyncRead + Unpin + Send,
@@ -172,7 +173,7 @@ impl ImageStore {
     }
 }
 
-/// Sends all of a reader. An end is sent only after its last byte.
+/// Streams `reader` into `feed`. `Feed::End` is sent only if the whole input was read.
 pub(crate) async fn send(
     mut reader: impl AsyncRead + Unpin,
     feed: &mpsc::Sender<Feed>,
@@ -181,7 +182,7 @@ pub(crate) async fn send(
         let mut piece = BytesMut::with_capacity(PIECE);
         let last = reader.read_buf(&mut piece).await? == 0;
         let message = if last { Feed::End } else { Feed::Data(piece.freeze()) };
-        // Nobody reads any more: the other side says why.
+        // If the receiver is gone, it reports its own error.
         if feed.send(message).await.is_err() || last {
             return Ok(());
         }
@@ -199,7 +200,7 @@ pub(crate) fn import_layer(
     Ok((received.keep(&store.content)?, lease))
 }
 
-/// The same for an archive that is compressed as no layer can be: the layer is not compressed then.
+/// Imports an xz or bzip2 archive. Layers cannot use these formats, so it is stored uncompressed.
 fn import_plain(
     store: &Arc<Inner>,
     source: mpsc::Receiver<Feed>,
@@ -225,7 +226,7 @@ mod tests {
     use crate::oci::digest::Digest;
 
     #[test]
-    fn wrong_options_are_refused_before_anything_is_read() {
+    fn rejects_invalid_options() {
         let mut options = ImportOptions::new("a".parse().unwrap());
         options.env = vec!["PATH".to_owned()];
         assert!(matches!(options.check(), Err(ImageError::Environment(_))));

@@ -1,7 +1,7 @@
-//! Loads archives of images: OCI layouts, and those that `docker save` has ever made.
+//! Loads image archives in OCI layout or `docker save` format.
 //!
-//! What an archive needs may come in any order, so its files are put aside first. Each layer is then checked and
-//! unpacked as one of a pull is, unless it is known.
+//! Entries can appear in any order, so all files are staged first. Layers that are not already
+//! stored are then verified and unpacked as in a pull.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -33,17 +33,17 @@ use shoal_files::truncate::{excerpt, excerpt_of};
 
 const PIECES: usize = 8;
 const PIECE: usize = 256 << 10;
-/// Links from one file to another that are followed.
+/// Maximum length of a link chain within the archive.
 const MAX_LINKS: usize = 8;
 
-/// An image that an archive had.
+/// An image loaded from an archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loaded {
-    /// Its id.
+    /// The image ID.
     pub id: Digest,
-    /// Names that it has been given, in their short form.
+    /// The tags assigned to the image, in short form.
     pub names: Vec<String>,
-    /// Those of them that meant another image until now, each with that one's id.
+    /// The tags that were moved from another image, each with that image's ID.
     pub taken_from: BTreeMap<String, Digest>,
 }
 
@@ -54,13 +54,13 @@ impl From<TarError> for ImageError {
 }
 
 impl ImageStore {
-    /// Takes in all images of an archive, plain or compressed. Their names are taken from
-    /// whatever images had them. Of an image for several platforms, this host's is taken.
+    /// Loads all images from a plain or compressed archive. Existing tags are moved to the loaded
+    /// images. For a multi-platform image, only the host's platform is loaded.
     ///
     /// # Errors
     ///
-    /// When the archive can't be read, is damaged or holds no images, or the disk is full. Images before the
-    /// one that failed are kept.
+    /// Fails if the archive is unreadable, corrupt or has no images, or if the disk is full. Images
+    /// loaded before the failure are kept.
     pub async fn load(
         &self,
         reader: impl AsyncRead + Unpin + Send,
@@ -73,7 +73,7 @@ impl ImageStore {
         drop(feed);
         let loaded = loading.await;
         read.map_err(|error| ImageError::LoadRead(error.into()))?;
-        loaded.unwrap_or_else(|_| Err(ImageError::Interrupted("to load".to_owned())))
+        loaded.unwrap_or_else(|_| Err(ImageError::Interrupted("the archive".to_owned())))
     }
 }
 
@@ -88,13 +88,13 @@ fn load(
         return Err(LoadError::TooManyImages.into());
     }
     let keep = |image: Packed| {
-        files.stop.check().map_err(|_| ImageError::Interrupted("to load".to_owned()))?;
+        files.stop.check().map_err(|_| ImageError::Interrupted("the archive".to_owned()))?;
         image.keep(store, &files)
     };
     images.into_iter().map(keep).collect()
 }
 
-/// The bytes of a feed. One that stops without an end is an error.
+/// A blocking reader over a feed channel. Fails if the channel closes without `Feed::End`.
 pub(crate) struct Incoming {
     source: mpsc::Receiver<Feed>,
     current: Bytes,
@@ -122,16 +122,16 @@ impl Read for Incoming {
     }
 }
 
-/// What an archive's paths lead to.
+/// A staged archive entry.
 enum Place {
-    /// A file that was put aside, by its number.
+    /// A regular file, identified by its number in the staging directory.
     File(u64),
-    /// Another path: older archives have a layer that images share once.
+    /// A link to another path. Older archives use links for layers that images share.
     Link(Vec<u8>),
 }
 
 impl Place {
-    /// Bytes that it keeps in memory.
+    /// Returns the heap memory used by the entry, in bytes.
     fn length(&self) -> usize {
         match self {
             Self::File(_) => 0,
@@ -140,11 +140,11 @@ impl Place {
     }
 }
 
-/// An archive's files.
+/// The staged files of an archive.
 struct Files {
     staging: Staging,
     places: BTreeMap<Vec<u8>, Place>,
-    /// Bytes of documents that were read.
+    /// Total bytes of metadata documents read so far.
     read: Cell<usize>,
     stop: Stop,
 }
@@ -157,7 +157,7 @@ impl Files {
         let plain = decompress(source).map_err(LoadError::from)?;
         let mut archive = Archive::new(BufReader::with_capacity(PIECE, stop.around(plain)));
         let (mut room, mut names) = (Room::new(), 0);
-        // One that is there twice counts as it is the last time.
+        // If a path occurs twice, the last entry wins.
         let mut numbers = 0..MAX_FILES as u64;
         while let Some(entry) = archive.next().map_err(LoadError::from)? {
             let number = numbers.next().ok_or(LoadError::TooMany)?;
@@ -198,7 +198,7 @@ impl Files {
         self.staging.path().join(number.to_string())
     }
 
-    /// The file at a path of the archive's.
+    /// Returns the staged file for an archive path, following links.
     fn find(&self, path: &str) -> Option<PathBuf> {
         let mut path = clean(path.as_bytes())?;
         for _ in 0..MAX_LINKS {
@@ -210,7 +210,7 @@ impl Files {
         None
     }
 
-    /// A document at a path; nothing when there is none.
+    /// Reads the document at `path`, or returns `None` if it is missing.
     fn read(&self, path: &str) -> Result<Option<Bytes>, ImageError> {
         let Some(place) = self.find(path) else { return Ok(None) };
         let mut bytes = Vec::new();
@@ -218,7 +218,7 @@ impl Files {
             File::open(&place).and_then(|file| file.take(MAX_DOCUMENT + 1).read_to_end(&mut bytes));
         read.map_err(|error| ImageError::io("read", &place, error))?;
         if bytes.len() as u64 > MAX_DOCUMENT {
-            let source = ManifestError::Json(format!("it is longer than {MAX_DOCUMENT} bytes"));
+            let source = ManifestError::Json(format!("document is longer than {MAX_DOCUMENT} bytes"));
             return Err(LoadError::Document { what: excerpt(path), source }.into());
         }
         self.read.update(|read| read + bytes.len());
@@ -232,7 +232,7 @@ impl Files {
         self.read(path)?.ok_or_else(|| LoadError::Missing(excerpt(path)).into())
     }
 
-    /// A document that has been checked.
+    /// Reads a metadata blob and verifies its digest.
     fn blob(&self, digest: &Digest) -> Result<Bytes, ImageError> {
         let bytes = self.document(&place(digest))?;
         if digest.matches(&bytes) {
@@ -242,7 +242,8 @@ impl Files {
         Err(LoadError::Digest { what: place(digest), want, got }.into())
     }
 
-    /// All images, by whichever of the two lists there is; names by both.
+    /// Lists the images from `index.json`, or else from `manifest.json`. Tags are collected from
+    /// both.
     fn images(&self) -> Result<Vec<Packed>, ImageError> {
         let docker = match self.read("manifest.json")? {
             Some(bytes) => read_json::<Vec<Docker>>("manifest.json", &bytes)?,
@@ -257,7 +258,7 @@ impl Files {
         let mut images: Vec<Packed> = Vec::new();
         for entry in read_json::<Layout>("index.json", &index)?.manifests {
             let image = self.oci(&entry)?;
-            // One that has several names is there as often.
+            // The index lists an image once per tag.
             match images.iter_mut().find(|other| other.config == image.config) {
                 Some(other) => other.names.extend(image.names),
                 None => images.push(image),
@@ -296,7 +297,7 @@ impl Files {
                 match read(&chosen.digest, None, &own)? {
                     Document::Manifest(manifest) => manifest,
                     Document::Index(_) => {
-                        let source = ManifestError::Type("an index in an index".to_owned());
+                        let source = ManifestError::Type("nested index".to_owned());
                         return Err(
                             LoadError::Document { what: place(&chosen.digest), source }.into()
                         );
@@ -314,13 +315,13 @@ impl Files {
     }
 }
 
-/// An image as an archive has it.
+/// An image in an archive.
 struct Packed {
     names: Vec<Reference>,
     config: (Digest, Bytes),
-    /// With their digests, its own first; none in Docker's form.
+    /// The manifest followed by its index, with their digests. Empty for Docker's format.
     manifests: Vec<(Digest, Bytes)>,
-    /// Where they are in the archive, and what their blobs must be; lowest first.
+    /// The archive path and expected digest and size of each layer, lowest first.
     layers: Vec<(String, Option<(Digest, u64)>)>,
 }
 
@@ -390,7 +391,7 @@ fn read_json<T: serde::de::DeserializeOwned>(what: &str, bytes: &[u8]) -> Result
     })
 }
 
-/// A line of Docker's `manifest.json`.
+/// An entry of Docker's `manifest.json`.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Docker {
@@ -406,7 +407,7 @@ impl Docker {
     }
 }
 
-/// An OCI layout's `index.json`, as far as it is needed.
+/// The required fields of an OCI layout's `index.json`.
 #[derive(Deserialize)]
 struct Layout {
     manifests: Vec<Descriptor>,
@@ -422,7 +423,7 @@ struct Descriptor {
 }
 
 impl Descriptor {
-    /// Tools write a whole name or a tag alone, which names no image.
+    /// Returns the image name from the annotations. Some tools write only a tag, which is ignored.
     fn names(&self) -> Vec<Reference> {
         let full = self.annotations.get(FULL_NAME);
         let short = self.annotations.get(REF_NAME).filter(|name| name.contains([':', '/']));

@@ -1,5 +1,5 @@
-//! Archives of images: an OCI layout (image-spec, image-layout.md) that has Docker's `manifest.json` as well, so
-//! that `docker load`, `podman load` and skopeo read it as either.
+//! Writes image archives as an OCI layout (image-spec, image-layout.md) with Docker's
+//! `manifest.json`, so that `docker load`, `podman load` and skopeo can all read them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufWriter, Read, Write};
@@ -15,26 +15,28 @@ use crate::oci::manifest::{self, Document};
 use crate::oci::reference::Reference;
 use crate::store::{ImageStore, Inner, LayerBlob, Lease};
 
-/// What containerd and Docker call an image by, with its registry.
+/// The annotation in which containerd and Docker store the fully qualified image name.
 pub(crate) const FULL_NAME: &str = "io.containerd.image.name";
-/// What skopeo finds an image by in a layout that has several (image-spec, annotations.md).
+/// The annotation by which skopeo selects an image in a layout (image-spec, annotations.md).
 pub(crate) const REF_NAME: &str = "org.opencontainers.image.ref.name";
 
-/// All that an image is taken away by.
+/// The config, manifest and layers needed to save or push an image.
 pub(crate) struct Bundle {
     pub(crate) config: (Digest, Bytes),
-    /// As it came, if all that it names is here; else made for what is.
+    /// The original manifest if all of its blobs are stored locally, otherwise a regenerated
+    /// manifest.
     pub(crate) manifest: (Digest, Bytes),
-    /// By their diff ids, lowest first.
+    /// The diff ID and blob of each layer, lowest first.
     pub(crate) layers: Vec<(Digest, LayerBlob)>,
-    /// The manifest as it came, where that names a layer in another compression than it has here.
+    /// The original manifest, if it refers to layers that are compressed differently from the local
+    /// blobs.
     pub(crate) original: Option<Bytes>,
-    /// Keeps all of it on the disk.
+    /// Protects the contents from garbage collection.
     _lease: Lease,
 }
 
 impl Bundle {
-    /// Of documents that have been made, and of layers that are here.
+    /// Creates a bundle from generated metadata and locally stored layers.
     pub(crate) fn new(
         store: &Arc<Inner>,
         config: (Digest, Bytes),
@@ -57,7 +59,7 @@ impl Inner {
         layers.iter().map(blob).collect()
     }
 
-    /// The manifest among an image's documents that `top` is, or lists.
+    /// Returns the manifest among `documents` that is `top` or is listed in it.
     fn manifest_in(&self, top: &Digest, documents: &BTreeSet<Digest>) -> Option<Digest> {
         match manifest::read(None, &self.content.read_blob(top).ok()?).ok()? {
             Document::Manifest(_) => documents.get(top).cloned(),
@@ -65,7 +67,7 @@ impl Inner {
         }
     }
 
-    /// What is needed to pass an image on. `top`: what the name stands for that it is asked for by.
+    /// Creates the bundle for an image. `top` is the digest that the requested name resolves to.
     pub(crate) fn bundle(
         self: &Arc<Self>,
         id: &Digest,
@@ -79,7 +81,7 @@ impl Inner {
         let layers = self.blobs(&record.layers)?;
         let config = self.content.read_blob(id)?;
         let own = self.content.read_blob(&own)?;
-        // The same layer may have come from elsewhere, compressed in another way.
+        // A layer may have been pulled from another source with different compression.
         let is_whole = matches!(
             manifest::read(None, &own),
             Ok(Document::Manifest(own)) if own.config.size == config.len() as u64
@@ -96,8 +98,8 @@ impl Inner {
         Ok(Bundle { config: (id.clone(), config.into()), manifest, layers, original, _lease })
     }
 
-    /// Remembers images by what they are passed on as, and by the index of them all if there is one: other nodes ask
-    /// for them by that.
+    /// Stores the exported manifests and optional index, so that other nodes can request the images
+    /// by those digests.
     pub(crate) fn keep_manifests(
         self: &Arc<Self>,
         images: &[Bundle],
@@ -116,19 +118,20 @@ impl Inner {
 }
 
 impl ImageStore {
-    /// Writes images as one archive, which [`Self::load`] reads and others do. A name without a tag stands for
-    /// all tags of its repository, as with `docker save`; an id for the image without its names.
+    /// Writes images to an archive that [`Self::load`] and other tools can read. As with
+    /// `docker save`, a name without a tag selects all tags of the repository, and an ID saves the
+    /// image without tags.
     ///
     /// # Errors
     ///
-    /// When there is no such image, or the archive can't be written.
+    /// Fails if an image does not exist or the archive cannot be written.
     pub async fn save(
         &self,
         names: &[String],
         output: impl Write + Send + 'static,
     ) -> Result<(), ImageError> {
         let names = names.to_vec();
-        self.blocking("to save", move |store| {
+        self.blocking("the images to save", move |store| {
             let mut wanted: BTreeMap<Digest, Vec<Reference>> = BTreeMap::new();
             for name in &names {
                 for (id, tag) in store.catalog.current().named(name)? {
@@ -149,7 +152,8 @@ impl ImageStore {
     }
 }
 
-/// An archive of images with their names. `whole`: an index of them all, which has the names for who knows indexes.
+/// Writes an archive of images and their tags. If the multi-platform index `whole` is given,
+/// `index.json` assigns the tags to it.
 pub(crate) fn write_archive(
     store: &Inner,
     images: &[(Bundle, Vec<Reference>)],
@@ -202,7 +206,7 @@ fn place(digest: &Digest) -> String {
     format!("blobs/{}", digest.as_str().replace(':', "/"))
 }
 
-/// One entry for each name, as docker and podman write and expect it.
+/// Builds `index.json` with one entry per tag, as Docker and Podman expect.
 fn index(documents: &[(&(Digest, Bytes), Vec<&Reference>)]) -> Value {
     let mut entries = Vec::new();
     for ((digest, bytes), tags) in documents {

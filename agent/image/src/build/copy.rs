@@ -1,4 +1,4 @@
-//! What is copied where: from a place in an origin, or a text of the Dockerfile's, to a destination in the layer.
+//! Adds files, directories and heredocs to a copy plan.
 
 pub(super) mod cache_key;
 pub(super) mod chmod;
@@ -24,26 +24,27 @@ use crate::task::cancel::Stop;
 use filter::{Filter, Verdict};
 use plan::{Content, Item, Manner, Origin, Plan, modified};
 
-/// A folder that is being copied.
+/// The traversal state of a directory that is being copied.
 struct Level {
     dir: Dir,
     names: std::vec::IntoIter<OsString>,
-    /// In its origin.
+    /// The path in the source.
     from: PathBuf,
-    /// In the layer.
+    /// The path in the new layer.
     to: PathBuf,
-    /// What the image has there.
+    /// The existing directory at the destination, if any.
     beneath: Option<Dir>,
     found: Found,
     there: Option<FileType>,
-    /// False for one that is left out, until something in it is not.
+    /// Whether the directory is in the plan. An excluded directory is added only when a descendant
+    /// is included.
     is_made: bool,
     filter: Filter,
 }
 
 impl Plan {
-    /// Copies from an origin what is at a place in it. `name` is what it is called, which may be a link's name;
-    /// `destination` is a folder if it ends in a slash.
+    /// Plans a copy of `place` from `origin`. `name` is the source file name before symlinks were
+    /// followed. A trailing slash marks `destination` as a directory.
     pub(super) fn copy(
         &mut self,
         origin: &Origin,
@@ -72,7 +73,7 @@ impl Plan {
         self.walk(number, level, manner)
     }
 
-    /// The same with the folders that it is in, from `pivot` on (`--parents`).
+    /// Plans a copy of `place` that preserves its parent directories below `pivot` (`--parents`).
     pub(super) fn copy_with_parents(
         &mut self,
         origin: &Origin,
@@ -118,7 +119,7 @@ impl Plan {
         }
     }
 
-    /// Writes a text of the Dockerfile's.
+    /// Adds a heredoc to the plan as a regular file.
     pub(super) fn add_text(
         &mut self,
         name: &str,
@@ -144,7 +145,7 @@ impl Plan {
         self.insert(path, item)
     }
 
-    /// Makes a folder where there is none (WORKDIR).
+    /// Adds a directory to the plan if it does not exist (WORKDIR).
     pub(super) fn make_folder(&mut self, path: &Path, owner: (u32, u32)) -> Result<(), CopyError> {
         let manner = Manner { owner: Some(owner), chmod: None };
         let made = self.made(&manner, (self.now, 0));
@@ -166,7 +167,7 @@ impl Plan {
         Ok(Level { dir, names, from, to, beneath, found, there, is_made: true, filter })
     }
 
-    /// Copies all that is in a folder and not left out.
+    /// Recursively adds the contents of a directory, applying its filter.
     fn walk(&mut self, origin: usize, top: Level, manner: &Manner) -> Result<(), CopyError> {
         let mut levels = vec![top];
         while let Some(level) = levels.last_mut() {
@@ -176,11 +177,11 @@ impl Plan {
             };
             self.stop().check().map_err(|_| CopyError::Stopped)?;
             let (from, to) = (level.from.join(&name), level.to.join(&name));
-            // Whatever the depth of what is copied: the names of all levels are held.
+            // Limit the path length, which also bounds the number of directory listings in memory.
             for path in [&from, &to] {
                 fits(path).map_err(CopyError::at(path))?;
             }
-            // What has gone meanwhile is passed by.
+            // Skip entries that were removed concurrently.
             let Some(found) = level.dir.look(&name).map_err(CopyError::at(&from))? else {
                 continue;
             };
@@ -217,7 +218,7 @@ impl Plan {
                 });
             }
             if verdict == Verdict::In {
-                // Folders that are left out are there all the same for what is not.
+                // Excluded directories are still needed as parents of included files.
                 for level in levels.iter_mut().filter(|level| !level.is_made) {
                     level.is_made = true;
                     let item = self.item(origin, &level.found, &level.from, manner);
@@ -232,7 +233,7 @@ impl Plan {
     }
 }
 
-/// Copies a part of an image's files to a folder that is not there yet.
+/// Copies the subpath `part` of `tree` into the new directory `to`.
 pub(super) fn fill(tree: Tree, part: &str, to: &Path, stop: Stop) -> Result<(), CopyError> {
     let at = |error| CopyError::at(Path::new(part))(error);
     let place = tree.root().map_err(at)?.resolve(Path::new(part), &tree, true).map_err(at)?;

@@ -1,4 +1,4 @@
-//! Why a build came to nothing.
+//! Build error types.
 
 use std::fmt;
 use std::io;
@@ -10,46 +10,46 @@ use super::layered_tree::fits;
 use crate::error::ImageError;
 use shoal_files::truncate::excerpt;
 
-/// Why a build came to nothing. Its text has the place in the Dockerfile, where there is one.
+/// An error that aborts a build. The message includes the Dockerfile location where applicable.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum BuildError {
-    /// The Dockerfile, or an argument, says what can't be.
+    /// The Dockerfile or a build argument is invalid.
     #[error(transparent)]
     Dockerfile(#[from] Errors),
-    /// A step could not be done.
+    /// A build step failed.
     #[error(transparent)]
     Step(#[from] Diagnostic),
-    /// A command has failed.
+    /// A RUN command failed.
     #[error("{diagnostic}{}", last(.output))]
     Command {
-        /// Names it, and its exit code.
+        /// The location of the command and its exit code.
         diagnostic: Diagnostic,
-        /// What it has written last.
+        /// The tail of the command's output.
         output: String,
     },
-    /// The result can't be kept.
+    /// An image store operation failed.
     #[error(transparent)]
     Image(#[from] ImageError),
-    /// The result is kept, and what steps have made can't be sent to where `--cache-to` says.
+    /// The build succeeded, but exporting the cache to `--cache-to` failed.
     #[error("--cache-to {name}: {source}")]
     #[allow(missing_docs)]
     Cache { name: String, source: Box<ImageError> },
-    /// A context can't be read; it is named.
+    /// A build context cannot be read.
     #[error("{0}")]
     Context(String),
-    /// The caller does not hold the folder that it has named: it lives elsewhere, and is to send an archive.
-    #[error("the folder {0:?} can't be read in place from here")]
+    /// The agent cannot access the client's directory, so the client must upload the context.
+    #[error("the agent cannot read directory {0:?} in place")]
     NotHeld(String),
-    /// What is asked for makes no sense.
+    /// The build request is invalid.
     #[error("{0}")]
     Request(String),
-    /// Somebody has stopped it, or another part of it has failed.
+    /// The build was cancelled, or another stage failed.
     #[error("the build was stopped")]
     Stopped,
 }
 
 impl BuildError {
-    /// Without the place, which is told beside it.
+    /// Returns the message without the Dockerfile location.
     pub(super) fn reason(&self) -> String {
         match self {
             Self::Step(about) | Self::Command { diagnostic: about, .. } => about.message.clone(),
@@ -62,20 +62,20 @@ impl BuildError {
     }
 }
 
-/// Why files can't be copied; the path is as people know it.
+/// An error while copying files. Paths refer to the context or the image, not to the host.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CopyError {
     #[error("{path:?}: {source}")]
     Io { path: PathBuf, source: io::Error },
-    #[error("{0:?} is not there")]
+    #[error("{0:?} not found")]
     Missing(PathBuf),
-    #[error("{0:?} is left out by .dockerignore")]
+    #[error("{0:?} is excluded by .dockerignore")]
     Ignored(PathBuf),
-    #[error("{0:?} is a file in the image, and a folder can't take its place")]
+    #[error("cannot replace file {0:?} in the image with a directory")]
     File(PathBuf),
-    #[error("{0:?} is a folder in the image, and a file can't take its place")]
+    #[error("cannot replace directory {0:?} in the image with a file")]
     Folder(PathBuf),
-    #[error("{0:?} has changed while it was copied; try again")]
+    #[error("{0:?} changed while it was being copied; try again")]
     Changed(PathBuf),
     #[error(transparent)]
     Image(#[from] ImageError),
@@ -87,7 +87,7 @@ impl CopyError {
     pub(super) fn at(path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = match fits(path) {
             Ok(()) => path.to_owned(),
-            // Nobody reads all of it, and an answer has no room for it.
+            // Truncate overlong paths so that the error fits in an RPC response.
             Err(_) => excerpt(&path.to_string_lossy()).into(),
         };
         move |source| Self::Io { path, source }
@@ -97,11 +97,11 @@ impl CopyError {
 fn last(output: &str) -> String {
     match output.trim_end() {
         "" => String::new(),
-        output => format!("\nits last output:\n{output}"),
+        output => format!("\nlast output:\n{output}"),
     }
 }
 
-/// Says at which instruction something went wrong.
+/// Returns a function that converts an error into a step error at `place`.
 pub(super) fn at<E: fmt::Display>(place: &Place) -> impl Fn(E) -> BuildError {
     |error| BuildError::Step(place.error(error.to_string()))
 }

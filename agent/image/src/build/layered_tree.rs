@@ -1,7 +1,9 @@
-//! Files as they are seen through layers, without a mount: those that a step copies, and those that it copies to.
+//! A merged view of image layers that needs no mount. Used for both the source and the destination
+//! of a copy.
 //!
-//! A layer hides names of the ones below by whiteouts and opaque folders (kernel's overlayfs.rst). A context is one
-//! folder, in which neither means anything, and whose links lead nowhere else.
+//! Whiteouts and opaque directories hide entries of lower layers (overlayfs.rst). A build context
+//! is a single directory in which they have no special meaning, and its symlinks must not escape
+//! it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::{OsStr, OsString};
@@ -18,60 +20,60 @@ use shoal_files::{Folder, MAX_PATH, Memory, Source, kind, regular};
 
 use crate::layer::{OPAQUE, attribute, is_whiteout};
 
-/// As the kernel follows.
+/// Maximum number of symlinks followed in one lookup, as in the kernel.
 const MOST_LINKS: usize = 40;
-/// Longest text that is read: a Dockerfile, /etc/passwd.
+/// Maximum size in bytes of a file that is read into memory, such as a Dockerfile or /etc/passwd.
 const MOST_TEXT: u64 = 4 << 20;
-/// Folders that are open on the way to one: how deep they lie in each other, and in how many layers, is up to
-/// whoever has made them.
+/// Maximum number of directory descriptors open along one path. The image's author controls both
+/// the depth and the number of layers.
 const MOST_OPEN: usize = 1 << 14;
-/// Bytes that the names of one folder may take.
+/// Maximum memory in bytes for one directory listing.
 const MOST_NAMES: usize = 128 << 20;
 
-/// Files to copy from or to; clones share them.
+/// A read-only view of a layer stack or a build context. Clones share the open directories.
 #[derive(Clone)]
 pub(crate) struct Tree {
-    /// The topmost first.
+    /// The layer directories, topmost first.
     layers: Arc<Vec<Folder>>,
     is_context: bool,
-    /// The folders of a context that containers have had, by their paths in it.
+    /// The context's directories that containers have had write access to, relative to the context.
     written: Arc<Written>,
 }
 
-/// A folder of a tree's: the same one in each layer that has a part of it, with the layer's number.
+/// A merged directory: the open directory in each contributing layer, with that layer's index.
 #[derive(Clone)]
 pub(super) struct Dir {
     parts: Vec<(usize, Arc<Folder>)>,
     is_context: bool,
-    /// Its parts, and those of the folders that it is in.
+    /// The number of descriptors held by this directory and its ancestors.
     open: usize,
 }
 
-/// Something in a tree.
+/// An entry in a tree.
 #[derive(Clone)]
 pub(super) struct Found {
-    /// The layer that it is seen of.
+    /// The index of the layer that provides the entry.
     pub(super) layer: usize,
     pub(super) stat: Stat,
 }
 
-/// Where a path leads.
+/// The result of resolving a path.
 pub(super) struct Place {
-    /// From the root and without links, as far as there is anything.
+    /// The path relative to the root, with the symlinks in its existing components resolved.
     pub(super) path: PathBuf,
     pub(super) found: Option<Found>,
-    /// The same to look into, when it is a folder.
+    /// The open directory, if the entry is a directory.
     pub(super) dir: Option<Dir>,
 }
 
 impl Tree {
-    /// Layers' folders, the topmost first.
+    /// Opens a stack of layer directories, topmost first.
     pub(super) fn of_layers(folders: &[PathBuf]) -> io::Result<Self> {
         let layers = folders.iter().map(|folder| Folder::at(folder)).collect::<io::Result<_>>()?;
         Ok(Self { layers: Arc::new(layers), ..Self::empty() })
     }
 
-    /// Nothing at all.
+    /// Creates an empty tree.
     pub(super) fn empty() -> Self {
         Self { layers: Arc::default(), is_context: false, written: Arc::default() }
     }
@@ -80,12 +82,13 @@ impl Tree {
         Arc::ptr_eq(&self.layers, &other.layers)
     }
 
-    /// A folder by itself.
+    /// Creates a tree for a build context directory.
     pub(super) fn of_context(folder: Folder) -> Self {
         Self { layers: Arc::new(vec![folder]), is_context: true, ..Self::empty() }
     }
 
-    /// The same where no link leads out of these folders of its, nor to what is guarded in them.
+    /// Forbids symlinks in the `written` directories from escaping them or reaching their guarded
+    /// paths.
     pub(super) fn with_written(self, written: Written) -> Self {
         Self { written: Arc::new(written), ..self }
     }
@@ -97,26 +100,26 @@ impl Tree {
         Ok(Dir { parts, is_context: self.is_context, open: self.layers.len() })
     }
 
-    /// A regular file that was found in a layer at a path without links; none when it is another kind of file
-    /// by now.
+    /// Opens the file at a symlink-free path in `layer`. Returns `None` if it is no longer a
+    /// regular file.
     pub(super) fn file(&self, layer: usize, path: &Path) -> io::Result<Option<File>> {
         let (folder, how) =
             (&self.layers[layer], ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS);
         match self.is_context {
-            // Somebody may have put a device there, and to open one may do something.
+            // An attacker may have swapped in a device, and opening a device can have side effects.
             true => folder.regular_of_host(path, how),
-            // Nobody changes layers.
+            // Layers are immutable.
             false => regular(folder.resolve(path, OFlags::RDONLY | OFlags::NOCTTY, how)?),
         }
     }
 
-    /// What a link says that was found so.
+    /// Reads the target of the symlink at `path` in `layer`.
     pub(super) fn link(&self, layer: usize, path: &Path) -> io::Result<PathBuf> {
         let (folder, name) = shoal_files::split(path);
         self.layers[layer].plain(folder)?.link(name)
     }
 
-    /// What there is to read of something that was found so.
+    /// Opens the entry at `path` in `layer` according to its file type.
     pub(super) fn source(&self, layer: usize, path: &Path, kind: FileType) -> io::Result<Source> {
         Ok(match kind {
             FileType::RegularFile => Source::file(self.file(layer, path)?),
@@ -126,20 +129,20 @@ impl Tree {
         })
     }
 
-    /// A text; none when there is no such file.
+    /// Reads a UTF-8 file. Returns `None` if it does not exist.
     pub(super) fn text(&self, path: &Path) -> io::Result<Option<String>> {
         let text = self.bytes(path)?.map(String::from_utf8).transpose();
-        text.map_err(|_| io::Error::other("it is not UTF-8"))
+        text.map_err(|_| io::Error::other("file is not valid UTF-8"))
     }
 
-    /// A text in any encoding.
+    /// Reads a small file. Returns `None` if it does not exist.
     pub(super) fn bytes(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
         let place = self.root()?.resolve(path, self, true)?;
         let Some(found) = place.found else { return Ok(None) };
-        // To open a device may do something.
+        // Opening a device can have side effects.
         let is_regular = kind(&found.stat) == FileType::RegularFile;
         let file = if is_regular { self.file(found.layer, &place.path)? } else { None };
-        let file = file.ok_or_else(|| io::Error::other("it is no file"))?;
+        let file = file.ok_or_else(|| io::Error::other("not a regular file"))?;
         let mut text = Vec::new();
         if file.take(MOST_TEXT + 1).read_to_end(&mut text)? as u64 > MOST_TEXT {
             return Err(io::ErrorKind::FileTooLarge.into());
@@ -149,7 +152,7 @@ impl Tree {
 }
 
 impl Dir {
-    /// What a name is.
+    /// Looks up `name`, honoring whiteouts.
     pub(super) fn look(&self, name: &OsStr) -> io::Result<Option<Found>> {
         for (layer, part) in &self.parts {
             match there(part.look(name))? {
@@ -161,18 +164,18 @@ impl Dir {
         Ok(None)
     }
 
-    /// The folder itself; none for the root of nothing.
+    /// Returns the directory's metadata, or `None` for the root of an empty tree.
     pub(super) fn stat(&self) -> io::Result<Option<Found>> {
         let Some((layer, part)) = self.parts.first() else { return Ok(None) };
         Ok(Some(Found { layer: *layer, stat: part.stat()? }))
     }
 
-    /// A folder in it.
+    /// Opens the subdirectory `name`.
     pub(super) fn enter(&self, name: &OsStr) -> io::Result<Self> {
         let mut parts = Vec::new();
         for (layer, part) in &self.parts {
             let Some(stat) = there(part.look(name))? else { continue };
-            // Whatever it is, it hides what lies below.
+            // Any non-directory hides the lower layers.
             if kind(&stat) != FileType::Directory {
                 break;
             }
@@ -187,13 +190,13 @@ impl Dir {
         match parts.is_empty() {
             true => Err(io::ErrorKind::NotADirectory.into()),
             false if open > MOST_OPEN => {
-                Err(io::Error::other("too many folders lie in each other, in too many layers"))
+                Err(io::Error::other("directories are nested too deeply across too many layers"))
             }
             false => Ok(Self { parts, is_context: self.is_context, open }),
         }
     }
 
-    /// The names in it, in order.
+    /// Returns the sorted names of the visible entries.
     pub(super) fn names(&self) -> io::Result<Vec<OsString>> {
         let mut names: BTreeMap<OsString, bool> = BTreeMap::new();
         let mut memory = Memory::new(MOST_NAMES);
@@ -210,32 +213,35 @@ impl Dir {
                     && may_hide
                     && there(part.look(name))?.is_some_and(|stat| is_whiteout(&stat));
                 let taken = memory.take::<(OsString, bool)>(Path::new(name));
-                taken.map_err(|_| io::Error::other("there are too many files in one folder"))?;
+                taken.map_err(|_| io::Error::other("too many files in one directory"))?;
                 names.insert(name.to_owned(), !hides);
             }
         }
         Ok(names.into_iter().filter_map(|(name, is_seen)| is_seen.then_some(name)).collect())
     }
 
-    /// Follows a path from here, the root. Links end at the root of an image; in a context none leads out.
+    /// Resolves `path` with this directory as the root. In an image, symlinks are confined to the
+    /// root. In a context, escaping the root is an error.
     ///
     /// # Errors
-    /// [`io::ErrorKind::NotADirectory`] on the way, too many links, links that lead out, and a path that is longer
-    /// than any can be, there or not.
+    ///
+    /// Fails if a component is not a directory, there are too many symlinks, a symlink escapes, or
+    /// the path is too long, whether or not it exists.
     pub(super) fn resolve(&self, path: &Path, tree: &Tree, follow_last: bool) -> io::Result<Place> {
         let mut links = Vec::new();
         let place = self.walk(path, tree, follow_last, &mut links)?;
         match links.iter().find(|link| !tree.written.lets_lead(link, &place.path)) {
             None => Ok(place),
             Some(link) => Err(io::Error::other(format!(
-                "the link {} leads out of a folder that a container has had, or to a part of it that was kept from it; \
-                 if the link is yours, name what it leads to",
+                "refusing to follow symlink {}: it is in a directory that a container could \
+                 write to and points to a path that the container could not access; if you \
+                 created the symlink, use its target instead",
                 link.display()
             ))),
         }
     }
 
-    /// `links`: those that were followed.
+    /// Resolves `path` and appends the symlinks it follows to `links`.
     fn walk(
         &self,
         path: &Path,
@@ -248,7 +254,7 @@ impl Dir {
         while let Some(name) = todo.pop_front() {
             if name == ".." {
                 if at.pop().is_none() && self.is_context {
-                    return Err(io::Error::other("it leads out of the context"));
+                    return Err(io::Error::other("path leads out of the context"));
                 }
                 continue;
             }
@@ -256,7 +262,7 @@ impl Dir {
             let mut path: PathBuf = at.iter().map(|(name, _)| name).chain([&name]).collect();
             fits(&path)?;
             let Some(found) = dir.look(&name)? else {
-                // Nothing is there, so neither are links.
+                // The remaining components do not exist, so resolve them lexically.
                 for name in todo {
                     if name == ".." {
                         path.pop();
@@ -280,7 +286,7 @@ impl Dir {
                     let target = tree.link(found.layer, &path)?;
                     if target.is_absolute() {
                         if self.is_context {
-                            let why = format!("{} is a link out of the context", path.display());
+                            let why = format!("symlink {} points out of the context", path.display());
                             return Err(io::Error::other(why));
                         }
                         at.clear();
@@ -297,16 +303,16 @@ impl Dir {
     }
 }
 
-/// Refuses a path that is longer than any can be.
+/// Fails if `path` exceeds the maximum path length.
 pub(super) fn fits(path: &Path) -> io::Result<()> {
     if path.as_os_str().len() <= MAX_PATH {
         return Ok(());
     }
-    let why = format!("a path has {MAX_PATH} bytes at the most");
+    let why = format!("path is longer than {MAX_PATH} bytes");
     Err(io::Error::new(io::ErrorKind::InvalidFilename, why))
 }
 
-/// Names and `..` of a path.
+/// Returns the normal and `..` components of `path`.
 fn parts(path: &Path) -> impl DoubleEndedIterator<Item = OsString> {
     path.components().filter_map(|part| match part {
         Component::Normal(name) => Some(name.to_owned()),

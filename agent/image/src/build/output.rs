@@ -1,4 +1,4 @@
-//! What a build gives: an image among the node's, or an archive.
+//! Exports a build result to the local image store or as an archive.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Write};
@@ -24,7 +24,7 @@ use crate::oci::reference::Reference;
 use crate::store::Inner;
 use crate::store::assemble::{Documents, index};
 
-/// An image that is whole but for its place.
+/// A built image that has not been stored or exported yet.
 pub(super) struct Finished {
     pub(super) config: (Digest, Bytes),
     pub(super) layers: Vec<Digest>,
@@ -32,7 +32,7 @@ pub(super) struct Finished {
 }
 
 impl Finished {
-    /// What a stage comes to, once its layers have digests.
+    /// Creates the image for `stage`, waiting for its layer digests.
     pub(super) async fn of(stage: &Stage, spec: &BuildSpec) -> Result<Self, BuildError> {
         let layers = stage.files.diff_ids().await?;
         let config = configuration(stage, &layers, &spec.labels, spec.source_date_epoch);
@@ -82,13 +82,13 @@ fn configuration(
     whole.insert("config".to_owned(), run.into());
     whole.insert("history".to_owned(), history.into());
     whole.insert("rootfs".to_owned(), json!({"type": "layers", "diff_ids": layers}));
-    // In one order, so that the same image is the same.
+    // Sort the keys so that the image ID is reproducible.
     whole.sort_keys();
     Value::from(whole).to_string().into_bytes()
 }
 
-/// What has no time of its own has that of the step before it, or after it at the beginning: the same steps from
-/// the cache give the same image.
+/// Builds the image history. An entry without a timestamp takes that of the previous step, or of
+/// the next step at the start, so that a fully cached build produces the same image.
 fn history(past: &[Past], epoch: Option<&Value>) -> Vec<Value> {
     let time = |entry: &Past| match entry {
         Past::Base(entry) => entry.get("created").cloned(),
@@ -117,12 +117,13 @@ fn history(past: &[Past], epoch: Option<&Value>) -> Vec<Value> {
     past.iter().map(entry).collect()
 }
 
-/// What images of one build are known by.
+/// The manifests of a build, one per platform.
 struct Family {
     manifests: Vec<(Digest, Bytes)>,
-    /// Lists them, if there are several.
+    /// The image index, if there is more than one platform.
     index: Option<(Digest, Bytes)>,
-    /// Which of them has the names: that of the node's own platform, or the first.
+    /// The position of the image that receives the tags: the host platform's image, or else the
+    /// first.
     named: usize,
 }
 
@@ -141,7 +142,8 @@ impl Family {
     }
 }
 
-/// Makes them images of the node's. Returns the id of the one that has the names, and the digest that all are known by.
+/// Stores the images locally. Returns the ID of the tagged image and the digest of the top-level
+/// manifest or index.
 pub(super) fn keep(
     store: &Arc<Inner>,
     images: Vec<Finished>,
@@ -164,10 +166,10 @@ pub(super) fn keep(
             kept = Some((id, digest));
         }
     }
-    kept.ok_or_else(|| ImageError::NotHere("what was built".to_owned()))
+    kept.ok_or_else(|| ImageError::NotHere("the build result".to_owned()))
 }
 
-/// Writes them as an archive that holds an image layout, and Docker's list of images.
+/// Writes the images as an archive with an OCI image layout and Docker's `manifest.json`.
 pub(super) fn archive(
     store: &Arc<Inner>,
     images: Vec<Finished>,
@@ -181,7 +183,7 @@ pub(super) fn archive(
         bundles.push((bundle, if number == named { names.to_vec() } else { Vec::new() }));
     }
     let own = bundles.get(named).map(|(bundle, _)| (&bundle.config.0, &bundle.manifest.0));
-    let (id, digest) = own.ok_or_else(|| ImageError::NotHere("what was built".to_owned()))?;
+    let (id, digest) = own.ok_or_else(|| ImageError::NotHere("the build result".to_owned()))?;
     let digest = index.as_ref().map_or(digest, |(digest, _)| digest).clone();
     let id = id.clone();
     let output = BufWriter::with_capacity(256 << 10, output);
@@ -190,7 +192,8 @@ pub(super) fn archive(
     Ok((id, digest))
 }
 
-/// Writes the files alone, as they are seen; those of several platforms in folders such as `linux_arm64`.
+/// Writes the flattened root filesystems as a tar archive. With multiple platforms, each gets a
+/// directory such as `linux_arm64`.
 pub(super) fn files(
     trees: &[(Platform, Tree)],
     epoch: Option<i64>,

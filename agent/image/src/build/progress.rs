@@ -1,4 +1,4 @@
-//! What a build tells whoever waits for it: steps with their times, what commands write, warnings.
+//! Reports build progress to the client: step states and timings, command output and warnings.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -17,19 +17,20 @@ use super::run::Output;
 use super::run::secret_mask::Mask;
 use crate::progress::{LayerState, PullEvent};
 
-/// Bytes of a failed command's output that its error has: that of a call is a header.
+/// Maximum bytes of a failed command's output to include in the error. gRPC sends errors in a
+/// header.
 const TAIL: usize = 1500;
 
-/// Clones tell the same one.
+/// A progress reporter. Clones report to the same client.
 #[derive(Clone)]
 pub(super) struct Report {
     sender: mpsc::Sender<BuildProgress>,
     next: Arc<AtomicU32>,
-    /// Steps that have begun and not ended, by their numbers.
+    /// The running steps by step number.
     running: Arc<Mutex<BTreeMap<u32, BuildStep>>>,
 }
 
-/// A step, which is told of from when it begins.
+/// A progress handle for one step. Nothing is reported until the step starts or finishes.
 pub(super) struct Step {
     report: Report,
     step: BuildStep,
@@ -44,7 +45,8 @@ impl Report {
         Self { sender, next: Arc::default(), running: Arc::default() }
     }
 
-    /// A slow reader holds up the build; one that has gone ends it.
+    /// Sends a progress message. A slow client applies backpressure. Send errors are ignored
+    /// because a disconnect cancels the build.
     async fn tell(&self, progress: Progress) {
         let _ = self.sender.send(told(progress)).await;
     }
@@ -53,7 +55,7 @@ impl Report {
         self.tell(Progress::Warning(warning)).await;
     }
 
-    /// What the node has of a context that was listed.
+    /// Reports which files of a remote context the node already has.
     pub(super) async fn kept(&self, files: KeptFiles) {
         self.tell(Progress::Kept(files)).await;
     }
@@ -67,7 +69,7 @@ impl Report {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Says of all steps that are not over that they won't be: another one has failed.
+    /// Marks all running steps as cancelled after another step has failed.
     pub(super) async fn cancel(&self) {
         let running = std::mem::take(&mut *self.running());
         for mut step in running.into_values() {
@@ -77,7 +79,7 @@ impl Report {
         }
     }
 
-    /// For an archive that a thread writes.
+    /// Returns a blocking writer that streams an archive to the client.
     pub(super) fn archive(&self) -> impl io::Write + Send + 'static {
         Archive(self.sender.clone())
     }
@@ -94,13 +96,13 @@ impl Step {
         self.report.tell(Progress::Step(self.step.clone())).await;
     }
 
-    /// Says something of its own about the step, where a command's output is.
+    /// Adds a message from the builder to the step's output.
     pub(super) async fn say(&self, text: &str) {
         let log = BuildLog { step: self.step.number, data: text.into(), is_stderr: true };
         self.report.tell(Progress::Log(log)).await;
     }
 
-    /// Its end: done, or there before.
+    /// Marks the step as done or cached.
     pub(super) async fn end(mut self, is_cached: bool) {
         self.step.set_state(if is_cached { State::Cached } else { State::Done });
         self.tell_end().await;
@@ -120,7 +122,7 @@ impl Step {
         self.report.tell(Progress::Step(self.step.clone())).await;
     }
 
-    /// How far a pull is. What a slow reader misses, he does not need.
+    /// Returns a callback that reports pull progress. Updates are dropped if the client is slow.
     pub(super) fn pulled(&self) -> impl FnMut(PullEvent) + Send + use<> {
         let (sender, mut step) = (self.report.sender.clone(), self.step.clone());
         let mut layers = BTreeMap::new();
@@ -137,7 +139,8 @@ impl Step {
         }
     }
 
-    /// Passes on what a command writes until it has ended; returns the last of it.
+    /// Forwards a command's output with secrets redacted until the stream ends. Returns the tail of
+    /// the output.
     pub(super) async fn follow(
         &self,
         mut output: mpsc::Receiver<Output>,

@@ -1,4 +1,5 @@
-//! What runs the commands of a build. This crate knows images; containers are somebody else's.
+//! The interface through which builds run commands. This crate does not manage containers, so the
+//! caller implements it.
 
 pub(super) mod command;
 pub(super) mod isolate_layer;
@@ -21,41 +22,43 @@ use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::store::{Held, Inner, Parents, Snapshot, Staging};
 
-/// Runs commands, each in a container of its own.
+/// Runs each build command in its own container.
 pub trait Runner: Send + Sync + 'static {
-    /// An id for a command's container and its files, which nothing else has.
+    /// Generates a unique ID for a command's container and snapshot.
     ///
     /// # Errors
-    /// The host has no random numbers.
+    ///
+    /// Returns an error if the system random number generator fails.
     fn new_id(&self) -> io::Result<String>;
 
-    /// Whether programs for a platform run here.
+    /// Returns whether this host can run binaries for `platform`.
     fn runs(&self, platform: &Platform) -> bool;
 
-    /// Whether an address is a container's that commands don't reach, though the host does. What a Dockerfile names is
-    /// not fetched from there either.
+    /// Returns whether `address` belongs to a container that the host can reach but build commands
+    /// cannot. URLs in a Dockerfile are not fetched from such addresses either.
     fn is_apart(&self, address: IpAddr) -> bool;
 
-    /// What every container gets to mount on, besides what its command asks for; from its root. Nothing of it is the
-    /// command's doing.
+    /// Returns the mount points that the runtime creates in every container, relative to its root.
+    /// They do not count as changes made by the command.
     fn mount_points(&self) -> &'static [&'static str];
 
-    /// Runs a command to its end, and sends what it writes. Nothing of it but its files is left then. Dropped, it is
-    /// stopped at once, and the command is dropped when its container is gone.
+    /// Runs a command to completion, streams its output and removes the container, keeping only its
+    /// snapshot. Dropping the future stops the container, and `command` is dropped once the
+    /// container is gone.
     fn run(&self, command: Command, output: mpsc::Sender<Output>) -> Running;
 }
 
-/// A command that runs: it comes back with its exit code, as a shell has it.
+/// A future that resolves to the command and its shell-style exit code.
 pub type Running = Pin<
     Box<dyn Future<Output = Result<(Command, Result<i32, CommandError>), CommandError>> + Send>,
 >;
 
-/// Why a command did not come to an exit code, in words.
+/// An error that prevented a command from running to completion.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct CommandError(pub String);
 
-/// What a command writes.
+/// A chunk of command output.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Output {
@@ -65,108 +68,108 @@ pub enum Output {
 
 /// A command to run.
 pub struct Command {
-    /// Its container's.
+    /// The container ID.
     pub id: String,
-    /// What it is told to be the host's name; empty: what is usual.
+    /// The container's hostname, or empty for the default.
     pub hostname: String,
-    /// What is executed.
+    /// The program and its arguments.
     pub args: Vec<String>,
-    /// `NAME=value`, all of them.
+    /// The complete environment as `NAME=value` entries.
     pub env: Vec<String>,
-    /// Absolute; made when it is not there.
+    /// The absolute working directory, created if missing.
     pub working_dir: String,
-    /// `USER[:GROUP]` of the image's own; empty: root.
+    /// The `USER[:GROUP]` to run as, resolved in the image. Empty means root.
     pub user: String,
-    /// Besides what every container has.
+    /// Mounts in addition to the default container mounts.
     pub mounts: Vec<CommandMount>,
-    /// What it can reach.
+    /// The network mode.
     pub network: NetworkMode,
-    /// With all rights on the host.
+    /// Whether the container is privileged (`--security=insecure`).
     pub is_insecure: bool,
-    /// `NAME=ADDRESS`
+    /// Additional /etc/hosts entries as `NAME=ADDRESS`.
     pub extra_hosts: Vec<String>,
-    /// Bytes of /dev/shm; 0: as every container's.
+    /// The size of /dev/shm in bytes, or 0 for the default.
     pub shm_size: u64,
-    /// As of all containers.
+    /// The container's resource limits.
     pub ulimits: Vec<Ulimit>,
     pub(super) files: Written,
     pub(super) _held: Vec<Keep>,
 }
 
 impl fmt::Debug for Command {
-    /// Without its variables, which may be secrets.
+    /// Omits the environment, which may contain secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} of {}", self.args.join(" "), self.id)
+        write!(f, "{} in {}", self.args.join(" "), self.id)
     }
 }
 
 impl Command {
-    /// The files that it changes.
+    /// Returns the snapshot that the command writes to.
     #[must_use]
     pub fn snapshot(&self) -> &Snapshot {
         &self.files.snapshot
     }
 }
 
-/// What a command can reach.
+/// The network mode of a build command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NetworkMode {
-    /// What containers of the node's own network reach.
+    /// The node's default container network.
     Default,
-    /// What the host reaches.
+    /// The host network.
     Host,
-    /// Itself.
+    /// Loopback only.
     None,
 }
 
-/// Something that a command finds at a place.
+/// A mount in a build command's container.
 #[derive(Debug)]
 pub struct CommandMount {
-    /// Absolute.
+    /// The absolute mount point.
     pub target: String,
-    /// What it finds.
+    /// The source to mount.
     pub source: MountSource,
 }
 
-/// What a command finds somewhere.
+/// The source of a build command's mount.
 pub enum MountSource {
-    /// A folder that stays.
+    /// A persistent host directory.
     Folder {
-        /// Where it is.
+        /// The path on the host.
         path: PathBuf,
-        /// Otherwise it is only read.
+        /// Whether the directory is mounted read-write.
         is_writable: bool,
     },
-    /// A part of an image's files.
+    /// A subpath of an overlay of image layers.
     Layers {
-        /// The topmost first.
+        /// The layer directories, topmost first.
         folders: Vec<PathBuf>,
-        /// From the root; empty: all.
+        /// The subpath to mount, or empty for the root.
         part: String,
-        /// Where what is written goes, and a folder for the kernel's work. None: it is only read.
+        /// The overlay's upper and work directories, or `None` for a read-only mount.
         writes: Option<(PathBuf, PathBuf)>,
     },
-    /// A folder in memory.
+    /// A tmpfs.
     Memory {
-        /// In bytes; 0: as the host has it.
+        /// The size limit in bytes, or 0 for the host default.
         size: u64,
     },
-    /// A file that is nowhere on the disk.
+    /// An in-memory file that is never written to disk.
     File {
-        /// What it holds: a secret, perhaps.
+        /// The file contents, which may be secret.
         data: Arc<[u8]>,
-        /// Its rights.
+        /// The permission bits.
         mode: u32,
-        /// User and group.
+        /// The UID and GID.
         owner: (u32, u32),
     },
-    /// A socket that leads to one of the host's.
+    /// A Unix socket that forwards to a host socket.
     Socket {
-        /// That one.
+        /// The host socket to forward to.
         to: HostSocket,
-        /// Its own rights.
+        /// The permission bits of the socket in the container.
         mode: u32,
-        /// User and group.
+        /// The UID and GID.
         owner: (u32, u32),
     },
 }
@@ -174,7 +177,7 @@ pub enum MountSource {
 impl fmt::Debug for MountSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Folder { .. } => "a folder",
+            Self::Folder { .. } => "a directory",
             Self::Layers { .. } => "an image's files",
             Self::Memory { .. } => "memory",
             Self::File { .. } => "a file",
@@ -183,23 +186,24 @@ impl fmt::Debug for MountSource {
     }
 }
 
-/// A socket that somebody has given to a build.
+/// A host Unix socket that the client passed to the build.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostSocket {
-    /// As this host sees it. It may lead through the root of a process, whose number another can come to.
+    /// The path on the host. It may go through /proc/PID/root, so PID reuse can make it refer to
+    /// another file.
     pub path: PathBuf,
-    /// Its device and inode (stat(2)).
+    /// The expected device and inode of the socket (stat(2)).
     pub identity: (u64, u64),
 }
 
-/// What has to be there as long as the command runs.
-#[allow(dead_code)] // it is there to be dropped
+/// A resource that must stay alive while the command runs.
+#[allow(dead_code)] // the values are only held for their Drop impls
 pub(super) enum Keep {
     Cache(Held),
     Staging(Staging),
 }
 
-/// A command's own files. Dropped, they go.
+/// A command's writable snapshot, removed on drop.
 pub(super) struct Written {
     store: Arc<Inner>,
     id: String,
@@ -221,7 +225,7 @@ impl Written {
 impl Drop for Written {
     fn drop(&mut self) {
         if let Err(error) = self.store.content.remove_snapshot(&self.id) {
-            tracing::warn!(snapshot = self.id, %error, "can't take away a build's files");
+            tracing::warn!(snapshot = self.id, %error, "cannot remove build snapshot");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Whole builds, with a runner that knows a few words instead of containers.
+//! End-to-end build tests that use a fake runner instead of containers.
 
 mod buildkit_compat;
 
@@ -15,13 +15,13 @@ use super::copy::hash_cache;
 use super::*;
 use crate::registry::RegistryConfig;
 
-/// Runs `write FILE TEXT`, `append FILE TEXT`, `hole FILE SIZE`, `same FILE`, `show VARIABLE`, `wait` and `wait once`,
-/// straight in a command's own folder.
+/// A fake runner that interprets `write FILE TEXT`, `append FILE TEXT`, `hole FILE SIZE`,
+/// `same FILE`, `show VARIABLE`, `wait` and `wait once` directly in the command's snapshot.
 #[derive(Default)]
 struct Words {
     runs: Mutex<Vec<String>>,
     next: AtomicUsize,
-    /// Commands that are there.
+    /// Cloned by each running command, so that tests can count them.
     alive: Arc<()>,
 }
 
@@ -112,7 +112,7 @@ struct Bench {
     words: Arc<Words>,
 }
 
-/// What a build has told.
+/// The progress reported by a build.
 #[derive(Debug, Default)]
 struct Heard {
     steps: Vec<(String, State)>,
@@ -128,7 +128,7 @@ impl Heard {
 }
 
 impl Bench {
-    /// None without root, which owns files.
+    /// Returns `None` unless running as root, which is needed to set file owners.
     async fn new() -> Option<Self> {
         if !rustix::process::geteuid().is_root() {
             return None;
@@ -186,7 +186,7 @@ impl Bench {
         self.build_as(spec(dockerfile)).await
     }
 
-    /// The files of an image, by the layers that it has.
+    /// Reads a file from the layers of an image.
     async fn read(&self, image: &str, path: &str) -> Option<String> {
         let image = self.store.resolve(image).await.unwrap().unwrap();
         let snapshot = self.store.prepare_snapshot("look", &image).await.unwrap();
@@ -204,7 +204,7 @@ fn spec(dockerfile: &str) -> BuildSpec {
 }
 
 #[tokio::test]
-async fn stages_are_built_side_by_side_and_known_the_next_time() {
+async fn multi_stage_build_is_cached() {
     let Some(bench) = Bench::new().await else { return };
     bench.write("src/main", "v1");
     bench.write("notes", "x");
@@ -226,7 +226,7 @@ async fn stages_are_built_side_by_side_and_known_the_next_time() {
     let (again, heard) = bench.build(dockerfile).await;
     assert_eq!(again.unwrap().id, done.id);
     assert_eq!((bench.words.ran().len(), heard.ended(State::Cached)), (0, 6), "{heard:?}");
-    // What no COPY names makes no difference, nor when a file was written.
+    // Unreferenced files and mtimes do not invalidate the cache.
     bench.write("notes", "y");
     bench.write("src/main", "v1");
     assert_eq!(bench.build(dockerfile).await.0.unwrap().id, done.id);
@@ -247,14 +247,14 @@ async fn equal_commands_of_two_stages_run_once() {
 }
 
 #[tokio::test]
-async fn builds_at_the_same_time_do_together_what_is_the_same() {
+async fn concurrent_builds_share_identical_steps() {
     let Some(bench) = Bench::new().await else { return };
     bench.write("file", "text");
     let dockerfile = "FROM scratch\nRUN write a 1\nCOPY file /\nRUN append a 2\n";
     let (one, other) = tokio::join!(bench.build(dockerfile), bench.build(dockerfile));
     assert_eq!(one.0.unwrap().id, other.0.unwrap().id);
     assert_eq!(bench.words.ran(), ["write a 1", "append a 2"]);
-    // Who wants nothing that was there runs it himself.
+    // Builds with `no_cache` do not share steps.
     let fresh = BuildSpec { no_cache: true, ..spec(dockerfile) };
     let (one, other) = tokio::join!(bench.build_as(fresh.clone()), bench.build_as(fresh));
     assert!(one.0.is_ok() && other.0.is_ok());
@@ -262,7 +262,7 @@ async fn builds_at_the_same_time_do_together_what_is_the_same() {
 }
 
 #[tokio::test]
-async fn who_gives_up_a_command_leaves_it_to_the_next() {
+async fn waiting_build_takes_over_cancelled_command() {
     let Some(bench) = Bench::new().await else { return };
     let dockerfile = "FROM scratch\nRUN wait once\nRUN write a 1\n";
     let mut first = Box::pin(bench.build(dockerfile));
@@ -272,13 +272,13 @@ async fn who_gives_up_a_command_leaves_it_to_the_next() {
         }
     };
     tokio::select! {
-        _ = &mut first => panic!("it has ended"),
+        _ = &mut first => panic!("the build finished unexpectedly"),
         () = begun => {}
     }
     let mut second = Box::pin(bench.build(dockerfile));
     tokio::select! {
-        _ = &mut first => panic!("it has ended"),
-        _ = &mut second => panic!("it has not waited"),
+        _ = &mut first => panic!("the build finished unexpectedly"),
+        _ = &mut second => panic!("the second build did not wait"),
         () = tokio::time::sleep(Duration::from_millis(100)) => {}
     }
     drop(first);
@@ -287,7 +287,7 @@ async fn who_gives_up_a_command_leaves_it_to_the_next() {
 }
 
 #[tokio::test]
-async fn an_equal_result_is_found_though_something_before_it_has_changed() {
+async fn cache_hits_when_changed_step_produces_same_files() {
     let Some(bench) = Bench::new().await else { return };
     let dockerfile = |version| {
         format!(
@@ -302,7 +302,7 @@ async fn an_equal_result_is_found_though_something_before_it_has_changed() {
 }
 
 #[tokio::test]
-async fn a_command_that_fails_is_told_with_its_place_and_what_it_said() {
+async fn failed_command_reports_location_and_output() {
     let Some(bench) = Bench::new().await else { return };
     let (failed, heard) =
         bench.build("FROM scratch\nRUN write a 1\nRUN oops\nRUN write b 2\n").await;
@@ -316,19 +316,19 @@ async fn a_command_that_fails_is_told_with_its_place_and_what_it_said() {
         .await;
     assert_eq!((heard.ended(State::Failed), heard.ended(State::Canceled)), (1, 1), "{heard:?}");
     bench.words.ran();
-    // What was done before is not done again.
+    // Steps completed before the failure are cached.
     bench.build("FROM scratch\nRUN write a 1\nRUN write b 2\n").await.0.unwrap();
     assert_eq!(bench.words.ran(), ["write b 2"]);
     let (missing, _) = bench.build("FROM scratch\nCOPY none /\n").await;
     let missing = missing.unwrap_err().to_string();
     assert!(
-        missing.contains("Dockerfile:2:1") && missing.contains("\"none\" is not there"),
+        missing.contains("Dockerfile:2:1") && missing.contains("\"none\" not found"),
         "{missing}"
     );
 }
 
 #[tokio::test]
-async fn a_linked_copy_waits_for_no_command() {
+async fn linked_copy_starts_before_earlier_commands_finish() {
     let Some(bench) = Bench::new().await else { return };
     let error = bench.build("FROM scratch\nRUN wait\nCOPY --link none /\n").await.0.unwrap_err();
     assert!(error.to_string().contains("Dockerfile:3:1"), "{error}");
@@ -340,7 +340,7 @@ async fn a_linked_copy_waits_for_no_command() {
 }
 
 #[tokio::test]
-async fn steps_that_wait_hold_nothing() {
+async fn waiting_steps_hold_no_descriptors() {
     let Some(bench) = Bench::new().await else { return };
     let layers: String = (0..40).map(|layer| format!("RUN write a {layer}\n")).collect();
     bench.build(&format!("FROM scratch\n{layers}")).await.0.unwrap();
@@ -361,17 +361,17 @@ async fn steps_that_wait_hold_nothing() {
     let watch = async {
         for _ in 0..40 {
             tokio::time::sleep(Duration::from_millis(50)).await;
-            assert!(open() < 80 * (10 * at_work + FETCHES), "{} are open", open());
+            assert!(open() < 80 * (10 * at_work + FETCHES), "{} descriptors are open", open());
         }
     };
     tokio::select! {
-        (built, _) = bench.build(&dockerfile) => panic!("it has ended: {built:?}"),
+        (built, _) = bench.build(&dockerfile) => panic!("the build finished unexpectedly: {built:?}"),
         () = watch => {}
     }
 }
 
 #[tokio::test]
-async fn steps_that_wait_for_a_stage_keep_it_from_nothing() {
+async fn waiting_steps_do_not_starve_their_dependency() {
     let Some(bench) = Bench::new().await else { return };
     let mut dockerfile =
         "FROM scratch AS a\nRUN write a 1\nRUN write b 2\nRUN write c 3\n".to_owned();
@@ -382,7 +382,7 @@ async fn steps_that_wait_for_a_stage_keep_it_from_nothing() {
 }
 
 #[tokio::test]
-async fn who_drops_a_build_stops_it_and_nothing_is_left() {
+async fn dropping_build_cancels_it_and_cleans_up() {
     let Some(bench) = Bench::new().await else { return };
     let build = bench
         .build("FROM scratch AS a\nRUN write a 1\nRUN wait\nFROM scratch\nCOPY --from=a / /\n");
@@ -394,7 +394,7 @@ async fn who_drops_a_build_stops_it_and_nothing_is_left() {
         }
     };
     tokio::select! {
-        _ = build => panic!("it has ended"),
+        _ = build => panic!("the build finished unexpectedly"),
         () = waits => {}
     }
     let is_clean = || {
@@ -409,11 +409,11 @@ async fn who_drops_a_build_stops_it_and_nothing_is_left() {
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    panic!("something is left");
+    panic!("the build left commands or files behind");
 }
 
 #[tokio::test]
-async fn secrets_are_nowhere() {
+async fn secrets_are_not_logged_or_stored() {
     let Some(bench) = Bench::new().await else { return };
     let mut wanted =
         spec("FROM scratch\nRUN --mount=type=secret,id=key,env=KEY,target=/run/key show KEY\n");
@@ -434,7 +434,7 @@ async fn secrets_are_nowhere() {
 }
 
 #[tokio::test]
-async fn no_path_is_longer_than_any_can_be() {
+async fn rejects_overlong_paths() {
     let Some(bench) = Bench::new().await else { return };
     let long = "/a".repeat(20_000);
     let mut folder = rustix::fs::open(bench.context(), OFlags::PATH, Mode::empty()).unwrap();
@@ -451,13 +451,13 @@ async fn no_path_is_longer_than_any_can_be() {
     ] {
         let (failed, _) = bench.build(&format!("FROM scratch\n{line}\n")).await;
         let said = failed.unwrap_err().to_string();
-        assert!(said.contains("a path has 4095 bytes at the most"), "{said:.300}");
+        assert!(said.contains("path is longer than 4095 bytes"), "{said:.300}");
         assert!(said.len() < 10_000, "{} bytes", said.len());
     }
 }
 
 #[tokio::test]
-async fn links_to_one_folder_name_no_files_without_end() {
+async fn limits_matches_through_repeated_symlinks() {
     let Some(bench) = Bench::new().await else { return };
     let deep = format!("{}/", "d".repeat(250)).repeat(15);
     fs::create_dir(bench.context().join("l")).unwrap();
@@ -472,7 +472,7 @@ async fn links_to_one_folder_name_no_files_without_end() {
 }
 
 #[tokio::test]
-async fn what_is_ignored_or_leads_out_is_not_copied() {
+async fn ignored_and_escaping_paths_are_not_copied() {
     let Some(bench) = Bench::new().await else { return };
     bench.write(".dockerignore", "*\n!src\nsrc/*.key\n");
     bench.write("src/a", "a");
@@ -484,7 +484,7 @@ async fn what_is_ignored_or_leads_out_is_not_copied() {
     assert_eq!(bench.read("app:1", "all/src/b.key").await, None);
     assert_eq!(bench.read("app:1", "all/other").await, None);
     for (source, why) in
-        [("other", "left out by .dockerignore"), ("src/link", "out of the context")]
+        [("other", "excluded by .dockerignore"), ("src/link", "out of the context")]
     {
         let error = bench.build(&format!("FROM scratch\nCOPY {source} /\n")).await.0.unwrap_err();
         assert!(error.to_string().contains(why), "{source}: {error}");
@@ -511,7 +511,7 @@ async fn the_same_input_gives_the_same_digest() {
 }
 
 #[tokio::test]
-async fn files_and_archives_are_given_to_whoever_asks() {
+async fn exports_files_and_oci_archives() {
     let Some(bench) = Bench::new().await else { return };
     let output = |kind: Kind| {
         let output = Some(BuildOutput { kind: kind.into() });
@@ -536,7 +536,7 @@ async fn files_and_archives_are_given_to_whoever_asks() {
 }
 
 #[tokio::test]
-async fn an_output_has_all_platforms_that_were_asked_for() {
+async fn export_contains_all_requested_platforms() {
     let Some(bench) = Bench::new().await else { return };
     let output = |kind: Kind| BuildSpec {
         output: Some(BuildOutput { kind: kind.into() }),
@@ -595,14 +595,14 @@ async fn the_cache_outlives_the_store_and_can_be_pruned() {
     assert_eq!(
         bench.read("app:1", "a").await.as_deref(),
         Some("1"),
-        "the image has its layers still"
+        "pruning must keep the image's layers"
     );
     bench.build(dockerfile).await.0.unwrap();
     assert_eq!(bench.words.ran().len(), 2);
 }
 
 #[tokio::test]
-async fn how_often_a_step_was_used_outlives_an_agent_that_ends_well() {
+async fn step_use_count_survives_clean_shutdown() {
     let Some(bench) = Bench::new().await else { return };
     for _ in 0..3 {
         bench.build("FROM scratch\nRUN write a 1\n").await.0.unwrap();
@@ -615,7 +615,7 @@ async fn how_often_a_step_was_used_outlives_an_agent_that_ends_well() {
 }
 
 #[tokio::test]
-async fn commands_for_another_processor_are_refused_and_files_are_not() {
+async fn foreign_platform_allows_copy_but_not_run() {
     let Some(bench) = Bench::new().await else { return };
     let platforms: [shoal_proto::v1::Platform; 2] =
         ["linux/amd64", "linux/s390x"].map(|one| one.parse::<Platform>().unwrap().into());
@@ -628,13 +628,13 @@ async fn commands_for_another_processor_are_refused_and_files_are_not() {
 }
 
 #[tokio::test]
-async fn a_new_layer_has_the_files_of_the_last_one_that_are_still_the_same() {
+async fn unchanged_files_are_hard_linked_from_previous_layer() {
     use std::os::unix::fs::MetadataExt as _;
     let Some(bench) = Bench::new().await else { return };
     for name in ["a", "b", "c"] {
         bench.write(name, name);
     }
-    // A change within the clock's tick would not show.
+    // Wait, because a change within one timestamp tick is undetectable.
     tokio::time::sleep(Duration::from_millis(120)).await;
     bench.build("FROM scratch\nCOPY . /\n").await.0.unwrap();
     bench.write("b", "new");
@@ -645,7 +645,7 @@ async fn a_new_layer_has_the_files_of_the_last_one_that_are_still_the_same() {
     let names = |name| fs::metadata(layer.join(name)).map(|found| found.nlink()).ok();
     assert_eq!((names("a"), names("b"), names("c")), (Some(2), Some(1), None));
     bench.store.remove_snapshot("look").await.unwrap();
-    // It is the layer that it would be by itself.
+    // The layer is identical to a layer built without the cache.
     bench.store.prune_build_cache(PruneSteps::default(), true).await.unwrap();
     let spec = BuildSpec { no_cache: true, ..spec("FROM scratch\nCOPY . /\n") };
     bench.build_as(spec).await.0.unwrap();
@@ -654,13 +654,13 @@ async fn a_new_layer_has_the_files_of_the_last_one_that_are_still_the_same() {
 }
 
 #[tokio::test]
-async fn a_layer_has_no_file_that_a_link_of_the_last_one_leads_to() {
+async fn file_reuse_does_not_follow_symlinks_in_previous_layer() {
     use std::os::unix::fs::MetadataExt as _;
     let Some(bench) = Bench::new().await else { return };
     bench.write("app/run", "honest");
     let (app, same) = (bench.context().join("app"), bench.context().join("same"));
     std::os::unix::fs::symlink(&app, &same).unwrap();
-    // A change within the clock's tick would not show.
+    // Wait, because a change within one timestamp tick is undetectable.
     tokio::time::sleep(Duration::from_millis(120)).await;
     bench.build("FROM scratch\nCOPY . /\n").await.0.unwrap();
     fs::remove_file(&same).unwrap();
@@ -670,11 +670,11 @@ async fn a_layer_has_no_file_that_a_link_of_the_last_one_leads_to() {
     file.set_modified(own.modified().unwrap()).unwrap();
     bench.build("FROM scratch\nCOPY . /\n").await.0.unwrap();
     assert_eq!(bench.read("app:1", "same/run").await.as_deref(), Some("honest"));
-    assert_eq!(fs::metadata(app.join("run")).unwrap().nlink(), 1, "its owner can change the layer");
+    assert_eq!(fs::metadata(app.join("run")).unwrap().nlink(), 1, "a hard link would let the file's owner modify the layer");
 }
 
 #[tokio::test]
-async fn names_of_one_file_are_copied_in_any_order() {
+async fn copies_hard_links_in_any_order() {
     let Some(bench) = Bench::new().await else { return };
     bench.write("b", "text");
     fs::hard_link(bench.context().join("b"), bench.context().join("a")).unwrap();
@@ -683,7 +683,7 @@ async fn names_of_one_file_are_copied_in_any_order() {
 }
 
 #[tokio::test]
-async fn a_file_that_takes_anothers_place_does_not_get_its_other_names() {
+async fn overwriting_hard_link_leaves_other_links_unchanged() {
     let Some(bench) = Bench::new().await else { return };
     bench.write("one/a", "one");
     for name in ["b", "c"] {
@@ -719,7 +719,7 @@ async fn holes_of_a_copied_file_stay_holes() {
 }
 
 #[tokio::test]
-async fn a_layer_is_what_its_key_says_whatever_was_remembered() {
+async fn stale_cached_hash_cannot_poison_layer() {
     let Some(bench) = Bench::new().await else { return };
     let path = bench.context().join("app");
     bench.write("app", "GOOD");
@@ -729,13 +729,13 @@ async fn a_layer_is_what_its_key_says_whatever_was_remembered() {
     bench.builder.shared.hashes.insert(identity, sum);
     let dockerfile = "FROM scratch\nCOPY app /\n";
     let error = bench.build(dockerfile).await.0.unwrap_err();
-    assert!(error.to_string().contains("has changed while it was copied"), "{error}");
+    assert!(error.to_string().contains("changed while it was being copied"), "{error}");
     bench.build(dockerfile).await.0.unwrap();
     assert_eq!(bench.read("app:1", "app").await.as_deref(), Some("EVIL"));
 }
 
 #[tokio::test]
-async fn a_file_of_holes_that_no_disk_could_hold_fails_at_once() {
+async fn sparse_file_larger_than_disk_fails_immediately() {
     let Some(bench) = Bench::new().await else { return };
     let error = bench.build("FROM scratch\nRUN hole big 15000000000000\n").await.0.unwrap_err();
     let error = error.to_string();
@@ -743,7 +743,7 @@ async fn a_file_of_holes_that_no_disk_could_hold_fails_at_once() {
 }
 
 #[tokio::test]
-async fn a_layer_is_hashed_for_as_long_as_somebody_wants_it() {
+async fn layer_hashing_can_be_cancelled() {
     let Some(bench) = Bench::new().await else { return };
     let files = bench.folder.path().join("store/tmp/own");
     fs::create_dir(&files).unwrap();
@@ -755,7 +755,7 @@ async fn a_layer_is_hashed_for_as_long_as_somebody_wants_it() {
 }
 
 #[tokio::test]
-async fn commands_with_other_cache_folders_are_others() {
+async fn cache_mount_id_is_part_of_cache_key() {
     let Some(bench) = Bench::new().await else { return };
     let file =
         |id: &str| format!("FROM scratch\nRUN --mount=type=cache,id={id},target=/c write a b\n");
@@ -766,7 +766,7 @@ async fn commands_with_other_cache_folders_are_others() {
 }
 
 #[tokio::test]
-async fn commands_whose_mounts_differ_in_anything_are_others() {
+async fn all_mount_options_are_part_of_cache_key() {
     let Some(bench) = Bench::new().await else { return };
     for mount in [
         "tmpfs,target=/w",
@@ -788,7 +788,7 @@ async fn commands_whose_mounts_differ_in_anything_are_others() {
 }
 
 #[tokio::test]
-async fn an_archive_is_known_by_what_comes_of_it() {
+async fn archive_is_cached_by_extracted_result() {
     let Some(bench) = Bench::new().await else { return };
     let mut archive = tar::Builder::new(Vec::new());
     let mut header = tar::Header::new_gnu();
@@ -804,14 +804,14 @@ async fn an_archive_is_known_by_what_comes_of_it() {
         let image = bench.store.resolve("app:1").await.unwrap().unwrap();
         assert!(layers.insert(image.layers.clone()), "{add}");
     }
-    // As long as it is the same, it is found.
+    // An identical archive under another name hits the cache.
     let (done, heard) = bench.build("FROM scratch\nADD app /o/\n").await;
     done.unwrap();
     assert_eq!(heard.ended(State::Cached), 1, "{heard:?}");
 }
 
 #[tokio::test]
-async fn archives_are_unpacked_whatever_they_are_compressed_with() {
+async fn extracts_all_compression_formats() {
     let Some(bench) = Bench::new().await else { return };
     let mut archive = tar::Builder::new(Vec::new());
     let mut header = tar::Header::new_gnu();
@@ -831,7 +831,7 @@ async fn archives_are_unpacked_whatever_they_are_compressed_with() {
 }
 
 #[tokio::test]
-async fn what_an_archive_holds_takes_the_place_of_what_is_there() {
+async fn archive_entries_replace_existing_files_of_any_type() {
     let Some(bench) = Bench::new().await else { return };
     let mut archive = tar::Builder::new(Vec::new());
     for path in ["a", "b/c"] {
@@ -848,11 +848,11 @@ async fn what_an_archive_holds_takes_the_place_of_what_is_there() {
     }
     bench.write("b/c", "text");
     let error = bench.build(&format!("{there}COPY b /b\n")).await.0.unwrap_err();
-    assert!(error.to_string().contains("can't take its place"), "{error}");
+    assert!(error.to_string().contains("cannot replace file"), "{error}");
 }
 
 #[tokio::test]
-async fn a_layers_copy_for_other_nodes_goes_when_there_is_no_room_and_is_made_again() {
+async fn peer_copy_of_layer_is_evicted_and_recreated() {
     let Some(bench) = Bench::new().await else { return };
     bench.write("file", "text");
     bench.build("FROM scratch\nCOPY file /\n").await.0.unwrap();

@@ -6,38 +6,40 @@ use crate::layer::{LayerError, TarError};
 use crate::oci::digest::Digest;
 use crate::oci::manifest::ManifestError;
 
-/// Files of an archive: more than a thousand images have.
+/// Maximum number of archive entries, enough for over 1,000 images.
 pub(crate) const MAX_FILES: usize = 200_000;
-/// Bytes of their paths and links, which are kept in memory: each may have a megabyte.
+/// Maximum total bytes of paths and link targets held in memory. A single path can be 1 MiB long.
 pub(crate) const MAX_NAMES: usize = 16 << 20;
-/// Bytes of their manifests and configurations, as often as they are named: all are read before the first image is kept.
+/// Maximum total bytes of manifests and configs, counted per reference. All are read before the
+/// first image is stored.
 pub(crate) const MAX_DOCUMENTS: usize = 64 << 20;
-/// Its images: keeping one takes the longer the more there are.
+/// Maximum number of images per archive. Storing an image gets slower as the index grows.
 pub(crate) const MAX_IMAGES: usize = 2000;
 
-/// Why an archive of images is not taken.
+/// An error while loading an image archive.
 #[derive(Debug, Clone, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum LoadError {
     #[error(
-        "it holds neither index.json nor manifest.json, so no images; \"ctl image import\" makes one of a root file system"
+        "no images found: the archive has neither index.json nor manifest.json; use \"ctl image \
+         import\" for a root filesystem archive"
     )]
     NoImages,
-    #[error("it has no {0}, which it names")]
+    #[error("referenced file {0} is missing")]
     Missing(String),
-    #[error("{what} is not what its digest says: want {want}, got {got}")]
+    #[error("{what} does not match its digest: expected {want}, got {got}")]
     Digest { what: String, want: Digest, got: Digest },
-    #[error("its {what} can't be used: {source}")]
+    #[error("invalid {what}: {source}")]
     Document { what: String, source: ManifestError },
-    #[error("its layer {layer} is not taken: {source}")]
+    #[error("cannot unpack layer {layer}: {source}")]
     Layer { layer: String, source: LayerError },
-    #[error("it has no image for {wanted}")]
+    #[error("it contains no image for {wanted}")]
     Platform { wanted: Platform },
     #[error("it has more than {MAX_FILES} files, or very long names")]
     TooMany,
     #[error("it has more than {MAX_IMAGES} images")]
     TooManyImages,
-    #[error("the manifests and configurations of its images have more than {} MiB together", MAX_DOCUMENTS >> 20)]
+    #[error("its manifests and configurations are larger than {} MiB in total", MAX_DOCUMENTS >> 20)]
     Documents,
     #[error(transparent)]
     Tar(#[from] TarError),

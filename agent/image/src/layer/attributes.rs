@@ -1,7 +1,6 @@
-//! Owners, modes, times and extended attributes of what an archive holds.
+//! Applies the owner, mode, xattrs and timestamps of archive entries.
 //!
-//! The order matters: a change of owner drops set-user-id bits and file capabilities, so the
-//! owner comes first, then the mode, then attributes, then times.
+//! They must be applied in that order, because chown clears setuid bits and file capabilities.
 
 use std::ffi::OsString;
 use std::io;
@@ -14,20 +13,20 @@ use rustix::io::Errno;
 
 use shoal_files::archive::Entry;
 
-/// What a directory hands down to all that is made in it, and what that gets by it (acl(5)).
+/// The xattr for a directory's default ACL, which new entries inherit as their access ACL (acl(5)).
 const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
 const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
 
-/// Whether what is made in it from now on gets rights that its own entry does not name.
+/// Returns whether the entry has a default ACL, which files created in it would inherit.
 pub(super) fn hands_down(entry: &Entry) -> bool {
     kept(entry).any(|(name, _)| name == DEFAULT_ACL)
 }
 
-/// Takes those away.
+/// Removes inherited ACLs from `name`.
 pub(super) fn disinherit(parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
     for acl in [ACCESS_ACL, DEFAULT_ACL] {
         match rustix::fs::lremovexattr(at(parent, name), acl) {
-            // It has none, or is no directory.
+            // The ACL is absent, or the file is not a directory.
             Err(Errno::NODATA | Errno::ACCESS) => {}
             removed => tolerate(removed)?,
         }
@@ -35,7 +34,8 @@ pub(super) fn disinherit(parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// Sets everything but the times, which a directory gets last.
+/// Applies the owner, mode and xattrs. Timestamps are left to the caller, because directories get
+/// them last.
 pub(super) fn apply(handle: &OwnedFd, entry: &Entry) -> io::Result<()> {
     rustix::fs::fchown(handle, Some(Uid::from_raw(entry.uid)), Some(Gid::from_raw(entry.gid)))?;
     rustix::fs::fchmod(handle, Mode::from_raw_mode(entry.mode))?;
@@ -45,7 +45,7 @@ pub(super) fn apply(handle: &OwnedFd, entry: &Entry) -> io::Result<()> {
     Ok(())
 }
 
-/// Sets everything on what can't be opened for it: links, devices, pipes.
+/// Applies all metadata to a symlink, device or FIFO without opening it.
 pub(super) fn apply_at(
     parent: &OwnedFd,
     name: &[u8],
@@ -65,7 +65,7 @@ pub(super) fn apply_at(
     Ok(rustix::fs::utimensat(parent, name, &times(entry.mtime), itself)?)
 }
 
-/// A path to a name in an open directory, for calls that know no directory handles.
+/// Returns a /proc path for `name` in `parent`, for system calls that have no `*at` variant.
 pub(super) fn at(parent: &OwnedFd, name: &[u8]) -> PathBuf {
     let mut path = PathBuf::from(format!("/proc/self/fd/{}", parent.as_raw_fd()));
     path.push(OsString::from_vec(name.to_vec()));
@@ -77,18 +77,20 @@ pub(super) fn times((seconds, nanos): (i64, u32)) -> Timestamps {
     Timestamps { last_access: time, last_modification: time }
 }
 
-/// The attributes that an image may set.
+/// Returns the entry's xattrs that an image is allowed to set.
 fn kept(entry: &Entry) -> impl Iterator<Item = (&[u8], &[u8])> {
     let all = entry.xattrs.iter().map(|(name, value)| (name.as_slice(), value.as_slice()));
     all.filter(|(name, _)| shoal_files::is_portable(name))
 }
 
-/// File systems without extended attributes, and links that can't have `user.` ones, do without.
+/// Ignores errors from filesystems without xattr support and from symlinks, which cannot have
+/// `user.` xattrs.
 fn tolerate(result: rustix::io::Result<()>) -> io::Result<()> {
     match result {
         Err(Errno::NOTSUP | Errno::PERM) | Ok(()) => Ok(()),
-        // The disk has just been looked at: ext4 says so of more than a block of them (xattr(7)).
-        Err(Errno::NOSPC) => Err(io::Error::other("there is no room for its extended attributes")),
+        // Free space was just checked. ext4 returns ENOSPC when a file's xattrs exceed one block
+        // (xattr(7)).
+        Err(Errno::NOSPC) => Err(io::Error::other("extended attributes are too large for the filesystem")),
         Err(error) => Err(error.into()),
     }
 }

@@ -1,4 +1,5 @@
-//! Compression of layers, told by its first bytes: media types are wrong too often.
+//! Decompresses layers. The format is detected from magic bytes, because media types are often
+//! wrong.
 
 use std::fmt;
 use std::io::{self, BufRead, BufReader, Read};
@@ -20,15 +21,15 @@ pub enum Compression {
     Zstd,
 }
 
-/// What a zstd stream may ask a reader to remember, as a power of two: 128 MiB, which is what the
-/// strongest level of the `zstd` command asks for and the most that it reads without being told.
+/// Maximum zstd window size as a power of two (128 MiB). This is what the highest `zstd` level
+/// uses, and the most that `zstd` accepts by default.
 const MAX_WINDOW: u32 = 27;
 
-/// Bytes that [`Compression::detect`] wants to see: a tar header.
+/// The number of bytes that [`Compression::detect`] needs: one tar header.
 pub(crate) const PEEK: usize = 512;
 
 impl Compression {
-    /// Tells the compression by its magic number. Those that aren't supported are an error.
+    /// Detects the compression format from its magic number. Fails on unsupported formats.
     pub(super) fn detect(start: &[u8]) -> Result<Self, LayerError> {
         match start {
             _ if is_plain(start) => Ok(Self::None),
@@ -42,7 +43,7 @@ impl Compression {
         }
     }
 
-    /// A reader of the bytes behind the compression.
+    /// Returns a reader that decompresses `source`.
     pub(super) fn reader<'a>(self, source: impl BufRead + 'a) -> io::Result<Box<dyn Read + 'a>> {
         Ok(match self {
             Self::None => Box::new(source),
@@ -55,7 +56,7 @@ impl Compression {
         })
     }
 
-    /// The OCI media type of a layer that is compressed like this.
+    /// Returns the OCI layer media type for this compression format.
     pub(crate) const fn media_type(self) -> oci_spec::image::MediaType {
         match self {
             Self::None => oci_spec::image::MediaType::ImageLayer,
@@ -65,7 +66,7 @@ impl Compression {
     }
 }
 
-/// What archives are compressed with that people make. Layers aren't: no registry has a name for it.
+/// Compression formats that are accepted for user archives but have no layer media type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Foreign {
     Bzip2,
@@ -83,12 +84,12 @@ impl Foreign {
     }
 }
 
-/// An archive's bytes without their compression, if there is one: gzip, zstd, xz or bzip2. Beyond 32 GiB, to read
-/// more of them than gzip could have made of what was read is an error.
+/// Returns a reader that decompresses gzip, zstd, xz or bzip2 and passes other input through.
+/// Beyond 32 GiB of output, reads fail if the compression ratio exceeds gzip's maximum.
 ///
 /// # Errors
 ///
-/// It can't be read, or is compressed in another way.
+/// Fails if the input cannot be read or uses an unsupported compression format.
 pub fn decompress<'a>(mut source: impl Read + 'a) -> Result<Box<dyn Read + 'a>, LayerError> {
     let failed = |compression| {
         move |source: io::Error| LayerError::Decode { compression, source: source.into() }

@@ -1,4 +1,4 @@
-//! How much may come of compressed bytes: a few kilobytes can hold zeros for hours.
+//! Protects against decompression bombs, in which a few kilobytes take hours to expand.
 
 use std::cell::Cell;
 use std::io::{self, Read};
@@ -6,15 +6,17 @@ use std::rc::Rc;
 
 use super::LayerError;
 
-/// Deflate can do no more. Zstd, xz and bzip2 can, which only somebody who wants to fill a disk makes use of.
-/// Small ones may.
+/// Maximum compression ratio, equal to the limit of deflate. Zstd, xz and bzip2 can exceed it, but
+/// large inputs do so only in attacks.
 const MAX_GROWTH: u64 = 1032;
-/// What any layer may unpack to.
+/// Output size in bytes up to which a layer is exempt from the ratio limit.
 pub(super) const ANY_LAYER: u64 = 1 << 30;
-/// The same for archives that people hand in, which may begin with an empty disk of a machine's.
+/// Output size in bytes up to which a user archive is exempt. Such archives may start with an empty
+/// VM disk image.
 pub(super) const ANY_ARCHIVE: u64 = 32 << 30;
 
-/// Whether `total` bytes may come of `packed` ones, where `any` may of all.
+/// Checks that expanding `packed` bytes to `total` bytes is within the ratio limit or the allowance
+/// `any`.
 pub(super) fn check(packed: u64, total: u64, any: u64) -> Result<(), LayerError> {
     match total > packed.saturating_mul(MAX_GROWTH).max(any) {
         true => Err(LayerError::Growth { packed, total }),
@@ -22,7 +24,7 @@ pub(super) fn check(packed: u64, total: u64, any: u64) -> Result<(), LayerError>
     }
 }
 
-/// What a decoder reads.
+/// A reader that counts the compressed bytes consumed by a decoder.
 pub(super) struct Packed<R> {
     source: R,
     count: Rc<Cell<u64>>,
@@ -36,7 +38,7 @@ impl<R: Read> Read for Packed<R> {
     }
 }
 
-/// What comes of a decoder, until that is too much.
+/// A decoder wrapper that fails when the compression ratio limit is exceeded.
 pub(super) struct Plain<D> {
     decoder: D,
     packed: Rc<Cell<u64>>,
@@ -70,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_small_archive_does_not_unpack_without_end() {
+    fn rejects_decompression_bomb() {
         let frame = zstd::encode_all(&vec![0; 64 << 20][..], 1).unwrap();
         let unpack = |frames| {
             let packed = frame.repeat(frames);
@@ -78,6 +80,6 @@ mod tests {
             io::copy(&mut plain, &mut io::sink())
         };
         assert_eq!(unpack(2).unwrap(), 128 << 20);
-        assert!(unpack(5).unwrap_err().to_string().contains("made to fill a disk"));
+        assert!(unpack(5).unwrap_err().to_string().contains("decompression bomb"));
     }
 }

@@ -1,8 +1,8 @@
-//! Open handles of a layer's directories.
+//! Opens and caches the directories of a layer during extraction.
 //!
-//! Every path of an archive is followed by the kernel with `RESOLVE_IN_ROOT` from the layer's own
-//! root: a `..` or a symbolic link, however it got there, ends inside the layer (openat2(2)).
-//! Handles are kept, since an archive's neighbours share their directory.
+//! Archive paths are resolved with `RESOLVE_IN_ROOT` from the layer root, so neither `..` nor a
+//! symlink can escape (openat2(2)). Handles are cached because consecutive entries usually share a
+//! directory.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -17,30 +17,32 @@ use rustix::fs::{AtFlags, FileType, Mode, OFlags, ResolveFlags, XattrFlags};
 use rustix::io::Errno;
 use rustix::time::{ClockId, clock_gettime};
 
-/// Handles kept open at once, far below the usual limit of 1,024 for a process.
+/// Maximum number of cached handles, well below the usual limit of 1,024 descriptors.
 const MAX_OPEN: usize = 64;
-/// Of a processor, for all paths of an archive that lead through links. An honest one takes microseconds; by forty long links
-/// it takes milliseconds, and a few kilobytes can name it a million times.
+/// CPU time budget per archive for resolving paths through symlinks. A normal path takes
+/// microseconds, but a chain of 40 long symlinks takes milliseconds, and a few kilobytes of archive
+/// can use it a million times.
 const FOR_LINKS: Duration = Duration::from_secs(3);
 pub(crate) const OPAQUE: &str = "trusted.overlay.opaque";
 
-/// The directories below one root.
+/// A cache of open directories below one root.
 pub(super) struct Directories {
     root: Rc<OwnedFd>,
     open: HashMap<Vec<u8>, Rc<OwnedFd>>,
-    /// What is left of [`FOR_LINKS`].
+    /// The unused part of [`FOR_LINKS`].
     for_links: Duration,
 }
 
 impl Directories {
-    /// `root` must exist.
+    /// Opens `root`, which must exist.
     pub(super) fn new(root: &Path) -> io::Result<Self> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let root = rustix::fs::open(root, flags, Mode::empty())?;
         Ok(Self { root: Rc::new(root), open: HashMap::new(), for_links: FOR_LINKS })
     }
 
-    /// The directory at a clean path (`a/b`, or nothing for the root) that must exist.
+    /// Opens the existing directory at a normalized path, such as `a/b`. The empty path is the
+    /// root.
     pub(super) fn existing(&mut self, path: &[u8]) -> io::Result<Rc<OwnedFd>> {
         if path.is_empty() {
             return Ok(Rc::clone(&self.root));
@@ -53,15 +55,17 @@ impl Directories {
         Ok(handle)
     }
 
-    /// The directory at a clean path; what is missing of it is made, as root's and 0755.
+    /// Opens the directory at a normalized path, creating missing components as root with mode
+    /// 0755.
     ///
-    /// A path may have two thousand parts: each is looked up in its parent, not from the root.
+    /// A path can have 2,000 components, so each is created relative to its parent instead of the
+    /// root.
     pub(super) fn ensure(&mut self, path: &[u8]) -> io::Result<Rc<OwnedFd>> {
         let mut missing = Vec::new();
         let mut found = path;
         let mut directory = loop {
             match self.existing(found) {
-                // A parent may also be hidden behind a whiteout that came before it.
+                // ENOTDIR can mean that an earlier whiteout occupies a parent's name.
                 Err(error) if is(&error, Errno::NOENT) || is(&error, Errno::NOTDIR) => {
                     missing.push(found);
                     found = split(found).0;
@@ -95,7 +99,7 @@ impl Directories {
             result => return result,
         }
         if self.for_links.is_zero() {
-            return Err(io::Error::other("the archive's links take too long to follow"));
+            return Err(io::Error::other("the archive's symlinks take too long to resolve"));
         }
         let before = worked();
         let result = open(ResolveFlags::NO_MAGICLINKS);
@@ -103,7 +107,7 @@ impl Directories {
         result
     }
 
-    /// Keeps a handle of a directory that the caller has opened.
+    /// Caches a directory handle that the caller has opened.
     pub(super) fn remember(&mut self, path: &[u8], handle: &Rc<OwnedFd>) {
         if self.open.len() >= MAX_OPEN {
             self.open.clear();
@@ -111,13 +115,14 @@ impl Directories {
         self.open.insert(path.to_vec(), Rc::clone(handle));
     }
 
-    /// Forgets the handles: a directory or a link has been replaced, so paths lead elsewhere.
+    /// Clears the cache. Call this after replacing a directory or symlink, because paths may
+    /// resolve differently.
     pub(super) fn forget(&mut self) {
         self.open.clear();
     }
 }
 
-/// Parent and name of a clean path.
+/// Splits a normalized path into its parent and file name.
 pub(super) fn split(path: &[u8]) -> (&[u8], &[u8]) {
     match path.iter().rposition(|b| *b == b'/') {
         Some(slash) => (&path[..slash], &path[slash + 1..]),
@@ -125,11 +130,11 @@ pub(super) fn split(path: &[u8]) -> (&[u8], &[u8]) {
     }
 }
 
-/// Makes a directory unless there is one. Returns whether it was made.
+/// Creates a directory unless one exists, and returns whether it was created.
 ///
-/// One that takes the place of a whiteout is opaque, as the whiteout has removed what lies below.
-/// Any other thing in its place is an error, or replaced when the archive has an entry for the
-/// directory itself (`replace`).
+/// A directory that replaces a whiteout is marked opaque so that lower layers stay hidden. Any
+/// other file is replaced only if `replace` is set, meaning that the archive has an entry for the
+/// directory.
 pub(super) fn make(parent: &OwnedFd, name: &[u8], replace: bool) -> io::Result<bool> {
     let mode = Mode::from_raw_mode(0o700);
     match rustix::fs::mkdirat(parent, name, mode) {
@@ -141,7 +146,7 @@ pub(super) fn make(parent: &OwnedFd, name: &[u8], replace: bool) -> io::Result<b
     let whiteout = is_whiteout(&stat);
     match FileType::from_raw_mode(stat.st_mode) {
         FileType::Directory => return Ok(false),
-        // A link to a directory stands for it until an entry of its own says otherwise.
+        // Keep a symlink as the parent unless the archive has an explicit directory entry for it.
         FileType::Symlink if !replace => return Ok(false),
         _ if !replace && !whiteout => return Err(Errno::NOTDIR.into()),
         _ => {}
@@ -154,24 +159,25 @@ pub(super) fn make(parent: &OwnedFd, name: &[u8], replace: bool) -> io::Result<b
     Ok(true)
 }
 
-/// Opens a directory by its own name, never through a link.
+/// Opens a subdirectory without following a symlink.
 pub(super) fn open_child(parent: &OwnedFd, name: &[u8]) -> io::Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     Ok(rustix::fs::openat(parent, name, flags, Mode::empty())?)
 }
 
-/// Hides everything that lower layers have in a directory (kernel's overlayfs.rst, "whiteouts and
+/// Marks a directory as opaque, hiding its contents in lower layers (overlayfs.rst, "whiteouts and
 /// opaque directories").
 pub(super) fn set_opaque(directory: &OwnedFd) -> io::Result<()> {
     Ok(rustix::fs::fsetxattr(directory, OPAQUE, b"y", XattrFlags::empty())?)
 }
 
-/// A character device 0:0 hides the same name in lower layers.
+/// Returns whether the file is an overlayfs whiteout: a 0:0 character device that hides the name in
+/// lower layers.
 pub(crate) fn is_whiteout(stat: &rustix::fs::Stat) -> bool {
     FileType::from_raw_mode(stat.st_mode) == FileType::CharacterDevice && stat.st_rdev == 0
 }
 
-/// What this thread has had of a processor.
+/// Returns the CPU time used by the current thread.
 fn worked() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }

@@ -24,31 +24,31 @@ use super::path::{self, Name};
 use shoal_files::archive::{Archive, Entry, Kind, TarError};
 use shoal_files::truncate::excerpt_of;
 
-/// What the times of directories may take in memory until all is unpacked: those of some hundred
-/// thousand. An archive may name one directory a million times in a kilobyte.
+/// Maximum memory in bytes for deferred directory timestamps, enough for a few hundred thousand. A
+/// tiny archive can contain a million directory entries.
 const MAX_TIMES: usize = 16 << 20;
 
-/// What file systems leave out of a file at the least.
+/// The smallest hole size in bytes.
 const PAGE: usize = 4096;
 
-/// Why an archive can't be unpacked.
+/// An error while extracting an archive.
 #[derive(Debug, Clone, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum ExtractError {
     #[error(transparent)]
     Tar(#[from] TarError),
-    #[error("the tar entry {path:?} would lie outside the image's root")]
+    #[error("tar entry {path:?} is outside the image's root")]
     Outside { path: String },
-    #[error("the tar entry {path:?} is a whiteout of nothing")]
+    #[error("tar entry {path:?} is an invalid whiteout")]
     Whiteout { path: String },
-    #[error("the tar entry {path:?} is a hard link to {target:?}, which the layer doesn't hold")]
+    #[error("tar entry {path:?} is a hard link to {target:?}, which is not in the layer")]
     HardLink { path: String, target: String },
-    #[error("the tar entry {path:?} can't be unpacked: {source}")]
+    #[error("cannot extract tar entry {path:?}: {source}")]
     Io { path: String, source: Arc<io::Error> },
 }
 
-/// Unpacks a whole layer below `root`, which must exist and be empty, and reads its source to
-/// the end. Returns the bytes that the files hold.
+/// Extracts a layer into the existing empty directory `root` and drains the input. Returns the
+/// total file size in bytes.
 pub(crate) fn extract<R: BufRead>(
     archive: &mut Archive<R>,
     root: &Path,
@@ -56,7 +56,7 @@ pub(crate) fn extract<R: BufRead>(
     extract_as(archive, root, true)
 }
 
-/// The same for an archive of files, in which no name says what is removed.
+/// Extracts an ordinary archive into `root`, treating whiteout names as regular files.
 pub(crate) fn extract_files<R: BufRead>(
     archive: &mut Archive<R>,
     root: &Path,
@@ -89,13 +89,13 @@ fn extract_as<R: BufRead>(
 
 struct Extractor {
     directories: Directories,
-    /// Directories and the times that they get when nothing is made in them any more.
+    /// Directory timestamps, deferred until the directories' contents have been extracted.
     times: BTreeMap<Vec<u8>, (i64, u32)>,
-    /// Bytes that they take.
+    /// The memory used by `times`, in bytes.
     times_size: usize,
     room: Room,
     content: u64,
-    /// Some directory has a default ACL.
+    /// Whether any directory so far has a default ACL.
     hands_down: bool,
     is_layer: bool,
 }
@@ -117,7 +117,7 @@ impl Extractor {
         }
         let (parent, name) = dir_handles::split(&path);
         let io = |source| failed(&path, source);
-        // Each part of the path may be a directory that has to be made.
+        // Each path component may require a new directory.
         let parts = path.iter().filter(|b| **b == b'/').count() as u64 + 1;
         let root = self.directories.existing(b"").map_err(io)?;
         let attributes = entry.xattrs.iter().map(|(name, value)| (name.len() + value.len()) as u64);
@@ -167,7 +167,8 @@ impl Extractor {
     fn directory(&mut self, parent: &OwnedFd, path: &[u8], entry: &Entry) -> io::Result<()> {
         let (_, name) = dir_handles::split(path);
         if dir_handles::make(parent, name, true)? {
-            // It may have replaced a link that handles were opened through.
+            // The new directory may have replaced a symlink through which cached handles were
+            // opened.
             self.directories.forget();
         }
         self.disinherit(parent, name)?;
@@ -219,7 +220,7 @@ impl Extractor {
                     while let Some(segment) = current.as_mut().filter(|_| !piece.is_empty()) {
                         let length =
                             piece.len().min(usize::try_from(segment.length).unwrap_or(usize::MAX));
-                        // A single byte takes a block.
+                        // Even a one-byte segment occupies a block.
                         self.room.take(&file, length as u64 + Room::OF_A_NAME).map_err(io)?;
                         file.write_all_at(&piece[..length], segment.offset).map_err(io)?;
                         piece = &piece[length..];
@@ -239,7 +240,7 @@ impl Extractor {
         Ok(())
     }
 
-    /// The target is a path from the layer's root, and must be in the same layer.
+    /// Creates a hard link. The target is relative to the layer root and must be in the same layer.
     fn hard_link(
         &mut self,
         directory: &OwnedFd,
@@ -266,8 +267,8 @@ impl Extractor {
             rustix::fs::linkat(&target_directory, target_name, directory, name, AtFlags::empty())
         };
         match link(directory) {
-            // Both names may already be one file, or reach each other through linked directories:
-            // look before the old one is removed.
+            // The two names may already be the same file, possibly through symlinked directories.
+            // Check before removing the existing name.
             Err(Errno::EXIST) => {
                 let stat = |directory: &OwnedFd, name: &[u8]| {
                     rustix::fs::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW)
@@ -299,12 +300,12 @@ impl Extractor {
         attributes::apply_at(directory, name, entry, true)
     }
 
-    /// What is new has the rights that its entry names, and no others.
+    /// Removes inherited ACLs, so that a new file has only the permissions in its entry.
     fn disinherit(&self, directory: &OwnedFd, name: &[u8]) -> io::Result<()> {
         if self.hands_down { attributes::disinherit(directory, name) } else { Ok(()) }
     }
 
-    /// Makes a new name; when it is taken, what has it goes and it is made again.
+    /// Calls `make` to create `name`. If the name exists, removes it and retries.
     fn replacing<T>(
         &mut self,
         directory: &OwnedFd,
@@ -324,8 +325,9 @@ impl Extractor {
         Ok(make(directory)?)
     }
 
-    /// When there are too many, they are set now, except for the directories above this one, where
-    /// the archive goes on. One that it comes back to later keeps the time of that.
+    /// Defers setting a directory's mtime. When the memory limit is reached, flushes all pending
+    /// times except those of the current path's ancestors. A flushed directory that gets more
+    /// entries later ends up with the extraction time.
     fn remember_time(&mut self, path: &[u8], entry: &Entry) {
         let size = |path: &[u8]| path.len() + size_of::<(Vec<u8>, (i64, u32))>();
         if self.times.insert(path.to_vec(), entry.mtime).is_none() {
@@ -345,7 +347,8 @@ impl Extractor {
         }
     }
 
-    /// Times that can't be set any more belong to directories that a later entry replaced.
+    /// Applies the deferred directory timestamps. Errors are ignored, because a later entry may
+    /// have replaced the directory.
     fn set_times(&mut self) {
         for (path, mtime) in std::mem::take(&mut self.times) {
             let (parent, name) = dir_handles::split(&path);
@@ -362,8 +365,8 @@ impl Extractor {
     }
 }
 
-/// Writes a piece of a new file, and leaves out pages of zeros: archives have no holes, and databases' and
-/// machines' files have many. Returns whether the piece's end was written.
+/// Writes a chunk to a new file, leaving holes for all-zero pages, which are common in database and
+/// VM files. Returns whether the end of the chunk was written.
 fn write_but_zeros(file: &File, piece: &[u8], at: u64) -> io::Result<bool> {
     let (mut from, mut end) = (0, 0);
     while end < piece.len() {
@@ -379,8 +382,8 @@ fn write_but_zeros(file: &File, piece: &[u8], at: u64) -> io::Result<bool> {
     Ok(from < piece.len())
 }
 
-/// Hides a name of the layers below. A name that this layer has itself hides them already, or, if
-/// it is a directory, must not be merged with theirs.
+/// Creates a whiteout for `name`. If this layer already has the name, a file needs no whiteout and
+/// a directory is marked opaque.
 fn white_out(directory: &OwnedFd, name: &[u8]) -> io::Result<()> {
     let made = rustix::fs::mknodat(directory, name, FileType::CharacterDevice, Mode::empty(), 0);
     match made {

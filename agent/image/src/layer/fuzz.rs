@@ -1,4 +1,4 @@
-//! Layers that are made to break what unpacks them (see `shoal_fuzz`).
+//! Fuzz and resource exhaustion tests for layer extraction (see `shoal_fuzz`).
 
 use std::fs::File;
 use std::io::{BufReader, Read};
@@ -29,7 +29,7 @@ fn fuzz_packed_layers() {
         return;
     }
     let target = Target {
-        // A window of 128 MiB, which its reader takes twice to have it in one piece, and blocks.
+        // The decoder allocates its 128 MiB window twice to keep it contiguous, plus block buffers.
         memory: 300 << 20,
         block: 1,
         corpus: Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus/packed"),
@@ -53,7 +53,7 @@ fn fuzz_packed_layers() {
     });
 }
 
-/// The same bytes again and again.
+/// A reader that repeats its bytes forever.
 struct Endless(std::io::Cursor<Vec<u8>>);
 
 impl Read for Endless {
@@ -86,7 +86,7 @@ fn attribute(name: &str, value: &[u8]) -> Vec<u8> {
     [(body.len() + digits).to_string().as_bytes(), &body].concat()
 }
 
-/// What little of an archive has made large: 1.6 MB of headers once took 1.5 GB of memory.
+/// Regression test for memory amplification: 1.6 MB of headers used to take 1.5 GB.
 #[test]
 #[allow(clippy::print_stdout)]
 fn no_archive_makes_its_reader_hold_much_or_work_long() {
@@ -104,22 +104,22 @@ fn no_archive_makes_its_reader_hold_much_or_work_long() {
             for kind in [b'x', b'g', b'L', b'K'] {
                 let header = entry(kind, "x", &attribute("a", &[b'a'; 60_000]));
                 let error =
-                    unpack("headers without end", &mut Endless(std::io::Cursor::new(header)));
-                assert!(error.unwrap_err().to_string().contains("more than any file needs"));
+                    unpack("endless headers", &mut Endless(std::io::Cursor::new(header)));
+                assert!(error.unwrap_err().to_string().contains("exceeds the 1 MiB limit"));
             }
-            // As many attributes as go into a header. The file system may have none or too few.
+            // Fill a header with xattrs. Extraction may fail if the filesystem cannot store them.
             let many: Vec<u8> =
                 (0..38_000).flat_map(|number| attribute(&format!("{number:x}"), b"")).collect();
             let file = [entry(b'x', "x", &many), entry(b'0', "a", b"")];
             let _ = unpack("attributes", &mut file.concat().as_slice());
-            // Maps of a megabyte, each of which comes in two thousand blocks.
+            // Sparse maps of 1 MB, each spanning 2,000 blocks.
             let count = 250_000;
             let mut map = [format!("{count}\n").into_bytes(), b"0\n0\n".repeat(count)].concat();
             map.resize(map.len().next_multiple_of(512), 0);
             let major = b"22 GNU.sparse.major=1\n25 GNU.sparse.realsize=1\n";
             let sparse = [entry(b'x', "x", major), entry(b'0', "a", &map)].concat();
-            unpack("maps of holes", &mut sparse.repeat(5).as_slice()).unwrap();
-            // Ten thousand directories whose names alone take 40 MB, and their times.
+            unpack("sparse maps", &mut sparse.repeat(5).as_slice()).unwrap();
+            // 10,000 directories whose deferred timestamps would take 40 MB of paths.
             let deep = vec!["d".repeat(250); 15].join("/");
             let path = |number: usize| {
                 let record = format!(" path={deep}/{number:05}\n");
@@ -128,7 +128,7 @@ fn no_archive_makes_its_reader_hold_much_or_work_long() {
             };
             let all: Vec<u8> = (0..10_000).flat_map(path).collect();
             unpack("directories", &mut all.as_slice()).unwrap();
-            // Two thousand levels in one name, again and again.
+            // Repeated paths with 2,000 components each.
             let levels = "a/".repeat(2000);
             let record = |number: usize| format!("4015 path={number:03}/{levels}\n").into_bytes();
             assert_eq!(record(0).len(), 4015);
@@ -142,9 +142,9 @@ fn no_archive_makes_its_reader_hold_much_or_work_long() {
     assert!(passed, "see above");
 }
 
-/// Its reader would have to remember two gigabytes.
+/// The decoder would need a 2 GiB window.
 #[test]
-fn a_stream_that_asks_for_a_large_window_is_refused() {
+fn rejects_oversized_zstd_window() {
     // Magic, a frame with a window of 2^31 and an empty last block (RFC 8878, 3.1.1).
     let frame = [0x28, 0xb5, 0x2f, 0xfd, 0x00, 21 << 3, 0x01, 0x00, 0x00];
     let mut reader = super::Compression::Zstd.reader(&frame[..]).unwrap();

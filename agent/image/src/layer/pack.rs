@@ -1,5 +1,5 @@
-//! Turns a layer's directory, in the form that overlayfs writes, into an archive: the inverse of
-//! [`super::extract`]. The same directory gives the same bytes.
+//! Packs an overlayfs layer directory into a deterministic tar archive. This is the inverse of
+//! [`super::extract`].
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -18,28 +18,30 @@ use super::dir_handles::{OPAQUE, is_whiteout};
 use super::path::{self, Name};
 use shoal_files::truncate::excerpt_of;
 
-/// A directory that was renamed, and whose content lies elsewhere in the layers below.
+/// The xattr that marks a renamed directory whose contents are in a lower layer.
 const REDIRECT: &str = "trusted.overlay.redirect";
-/// A file of which only the attributes have changed, and whose content lies in a layer below.
+/// The xattr that marks a metadata-only copy whose contents are in a lower layer.
 const METACOPY: &str = "trusted.overlay.metacopy";
 
-/// Files that are opened and handed over at once: by itself, each would wake a thread.
+/// Number of opened files per batch. Batching avoids a thread wakeup per file.
 const AT_ONCE: usize = 16;
-/// So many times that may wait.
+/// Maximum number of queued batches.
 const AHEAD: usize = 2;
 
-/// Why a directory can't be packed as a layer.
+/// An error while packing a directory as a layer.
 #[derive(Debug, Clone, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum PackError {
-    #[error("{path:?} can't be packed: {source}")]
+    #[error("cannot pack {path:?}: {source}")]
     Io { path: String, source: Arc<io::Error> },
     #[error(
-        "{path:?} can't be in a layer, where names that begin with .wh. say what is removed; rename it"
+        "cannot store {path:?} in a layer: names that begin with .wh. are reserved for \
+         whiteouts; rename it"
     )]
     Name { path: String },
     #[error(
-        "the content of {path:?} is in the layers below; copy it to a new place, and remove it"
+        "cannot pack {path:?}: overlayfs redirects its content to a lower layer; copy it to a \
+         new path and remove the original"
     )]
     Redirected { path: String },
 }
@@ -53,8 +55,8 @@ impl PackError {
     }
 }
 
-/// Packs all that is in `root` without the times of directories: an archive need not name them all, and then they have
-/// that of their unpacking. For comparing what was unpacked.
+/// Packs `root` with directory mtimes set to zero, for comparing extracted layers. Directories that
+/// an archive omits otherwise carry the extraction time.
 pub(crate) fn pack_timeless<W: Write>(root: &Path, output: W) -> Result<W, PackError> {
     pack_as(root, &[], output, |found| {
         if kind(found) == FileType::Directory {
@@ -63,19 +65,19 @@ pub(crate) fn pack_timeless<W: Write>(root: &Path, output: W) -> Result<W, PackE
     })
 }
 
-/// Packs all that is in `root`, and its own attributes, but for the paths in `left_out`. `change` is told of each file
-/// that is packed, and may have it be told as something else than it is.
+/// Packs `root` and its contents, except the paths in `left_out`. `change` is called for each file
+/// and may modify its metadata.
 pub(crate) fn pack_as<W: Write>(
     root: &Path,
     left_out: &[&str],
     output: W,
     change: impl Fn(&mut Stat),
 ) -> Result<W, PackError> {
-    // A container that runs on may put a device in a file's place.
+    // A running container could swap a file for a device.
     pack_by(Source::of_host, root, left_out, output, change)
 }
 
-/// The same for files that nobody else can change, which are opened with less ado.
+/// Packs a directory that no other process can modify, which allows a faster way to open files.
 pub(crate) fn pack_own<W: Write>(
     root: &Path,
     output: W,
@@ -98,7 +100,7 @@ fn pack_by<W: Write>(
     change(&mut found);
     let own = Folder::at(root).map(Source::Folder).map_err(&io)?;
     packer.add(Path::new(""), &found, own).map_err(&io)?;
-    // To open a small file takes as long as to read it, so that each has a thread.
+    // Opening a small file takes as long as reading it, so use one thread for each job.
     let (sender, opened) = mpsc::sync_channel(AHEAD);
     thread::scope(|scope| {
         scope.spawn(move || open_all(top, left_out, open, &sender));
@@ -107,15 +109,16 @@ fn pack_by<W: Write>(
     packer.finish().map_err(io)
 }
 
-/// What a walk has met, as far as it has to be known to pack it.
+/// An entry that is ready to be packed.
 struct Met {
     path: PathBuf,
-    /// None: it is no more than a mark.
+    /// The metadata and contents, or `None` for a whiteout.
     file: Option<(Stat, Source)>,
     is_opaque: bool,
 }
 
-/// Opens all that is in a folder, up to the first error, or until nobody wants it any more.
+/// Walks `top` and sends batches of opened entries. Stops at the first error or when the receiver
+/// is dropped.
 fn open_all(
     top: &Folder,
     left_out: &[&str],
@@ -143,7 +146,7 @@ fn open_all(
             }
         }
     }
-    // Nobody may want the last ones.
+    // The receiver may already be gone.
     let _ = opened.send(files);
 }
 
@@ -194,7 +197,7 @@ fn beside(path: &Path, name: Vec<u8>) -> PathBuf {
     path.with_file_name(OsString::from_vec(name))
 }
 
-/// The first byte of an attribute that is set.
+/// Returns the first byte of the xattr `name`, or `None` if it is not set.
 pub(crate) fn attribute(file: impl AsFd, name: &str) -> io::Result<Option<u8>> {
     let mut value = [0; 4096];
     match rustix::fs::fgetxattr(file, name, &mut value[..]) {

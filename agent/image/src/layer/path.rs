@@ -1,12 +1,12 @@
-//! Paths of tar entries: cleaned, and what their names mean (OCI image-spec, layer.md,
+//! Normalizes tar entry paths and recognizes whiteout names (OCI image-spec, layer.md,
 //! "Whiteouts").
 
 pub(super) const WHITEOUT: &[u8] = b".wh.";
 pub(super) const OPAQUE: &[u8] = b".wh..wh..opq";
 const META: &[u8] = b".wh..wh.";
 
-/// A path without `.`, `..`, doubled or outer slashes; empty for the root. Nothing when it leads
-/// above the root or holds a zero byte.
+/// Removes `.`, `..` and repeated, leading or trailing slashes. The root becomes empty. Returns
+/// `None` if the path escapes the root or contains a NUL byte.
 pub(crate) fn clean(path: &[u8]) -> Option<Vec<u8>> {
     if path.contains(&0) {
         return None;
@@ -24,18 +24,18 @@ pub(crate) fn clean(path: &[u8]) -> Option<Vec<u8>> {
     Some(parts.join(&b'/'))
 }
 
-/// What a name in a layer stands for.
+/// The meaning of a file name in a layer archive.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Name<'a> {
-    /// Itself.
+    /// An ordinary file name.
     Plain,
-    /// Removes this name of the layers below.
+    /// A whiteout that hides this name in lower layers.
     Whiteout(&'a [u8]),
-    /// Removes all of the directory that the layers below have.
+    /// A marker that hides the directory's contents in lower layers.
     Opaque,
-    /// Bookkeeping of aufs, which no one else needs.
+    /// aufs metadata, which is ignored.
     Meta,
-    /// A whiteout of nothing or of a directory's own links.
+    /// A whiteout of an empty name, `.` or `..`.
     Wrong,
 }
 
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_are_cleaned_and_never_lead_above_the_root() {
+    fn normalizes_paths_and_rejects_escapes() {
         for (path, want) in [
             ("./", Some("")),
             ("/", Some("")),
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn whiteouts_are_told_from_names_like_them() {
+    fn classifies_whiteout_names() {
         assert_eq!(meaning(b".wh.a"), Name::Whiteout(b"a"));
         assert_eq!(meaning(b".wh..wh..opq"), Name::Opaque);
         assert_eq!(meaning(b".wh..wh.plnk"), Name::Meta);

@@ -1,7 +1,7 @@
-//! The compressed bytes of a layer on their way from an async task to a blocking thread.
+//! Bridges a layer's compressed bytes from an async task to a blocking reader.
 //!
-//! All that is read is also hashed and written to the blob's file, by a thread of its own: to decompress it takes
-//! longer than both. Whether it was what it should be is known at the end ([`FeedReader::finish`]).
+//! A separate thread hashes the bytes and writes them to the blob file, because decompression is
+//! the bottleneck. [`FeedReader::finish`] verifies the digest and length.
 
 use std::fs::File;
 use std::io::{self, BufRead, Read, Write};
@@ -17,38 +17,39 @@ use super::LayerError;
 use super::Room;
 use crate::oci::digest::{Digest, Hasher};
 
-/// Bytes that are kept at once: by itself, each piece from the network would wake a thread.
+/// Bytes per batch sent to the writer thread. Batching avoids a wakeup per network chunk.
 const BATCH: usize = 64 << 10;
-/// What a piece counts at the least: it takes memory, however short it is.
+/// Minimum size in bytes counted per chunk, to account for its memory overhead.
 const PIECE: usize = 1 << 10;
-/// So many times that may wait.
+/// Maximum number of queued batches.
 const BATCHES: usize = 8;
 
-/// What the sender has to say. A sender that goes without `End` has given up.
+/// A message in a layer stream. Closing the channel without `End` aborts the transfer.
 #[derive(Debug)]
 pub(crate) enum Feed {
     Data(Bytes),
     End,
 }
 
-/// The reading end.
+/// The blocking reader of a layer stream.
 pub(super) struct FeedReader<'scope> {
     source: mpsc::Receiver<Feed>,
     current: Bytes,
     ended: bool,
-    /// What is still to be kept, and its size.
+    /// The chunks not yet sent to the writer thread, and their size.
     batch: (Vec<Bytes>, usize),
     keeper: SyncSender<Vec<Bytes>>,
     kept: ScopedJoinHandle<'scope, Result<Digest, LayerError>>,
-    /// Bytes that have come; read by whoever weighs what they unpack to.
+    /// The number of bytes received, shared with the decompression ratio check.
     count: Arc<AtomicU64>,
     want: Option<(Digest, u64)>,
-    /// What went wrong, for [`FeedReader::finish`]: an `io::Error` can't carry it.
+    /// The failure to return from [`FeedReader::finish`], because reads can return only an
+    /// `io::Error`.
     error: Option<LayerError>,
 }
 
 impl<'scope> FeedReader<'scope> {
-    /// One whose bytes are kept by a thread of that scope.
+    /// Creates a reader and spawns its blob writer thread in `scope`.
     pub(super) fn new(
         scope: &'scope Scope<'scope, '_>,
         source: mpsc::Receiver<Feed>,
@@ -71,12 +72,12 @@ impl<'scope> FeedReader<'scope> {
         }
     }
 
-    /// Counts the bytes that have been read.
+    /// Returns the shared counter of received bytes.
     pub(super) fn taken(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.count)
     }
 
-    /// At least `length` bytes without consuming them; fewer only at the end.
+    /// Returns at least `length` bytes without consuming them, or fewer at the end of the stream.
     pub(super) fn peek(&mut self, length: usize) -> io::Result<&[u8]> {
         while self.current.len() < length && !self.ended {
             let Some(next) = self.receive()? else { break };
@@ -87,7 +88,7 @@ impl<'scope> FeedReader<'scope> {
         Ok(&self.current)
     }
 
-    /// Reads to the end and checks what has been read. Returns the digest and the length.
+    /// Drains the stream and verifies it. Returns its digest and length.
     pub(super) fn finish(mut self) -> Result<(Digest, u64), LayerError> {
         while self.error.is_none() && !self.ended {
             self.current.clear();
@@ -97,7 +98,7 @@ impl<'scope> FeedReader<'scope> {
         self.hand_on();
         let Self { keeper, kept, error, count, want, .. } = self;
         drop(keeper);
-        // That the disk is full explains more than what became of the rest.
+        // Report a write error such as a full disk first, because it is the root cause.
         let got = kept.join().unwrap_or(Err(LayerError::Stopped))?;
         if let Some(error) = error {
             return Err(error);
@@ -110,10 +111,10 @@ impl<'scope> FeedReader<'scope> {
         }
     }
 
-    /// The next piece; nothing at the end.
+    /// Receives the next chunk, or `None` at the end of the stream.
     fn receive(&mut self) -> io::Result<Option<Bytes>> {
         if self.error.is_some() {
-            return Err(io::Error::other("the layer's bytes have stopped"));
+            return Err(io::Error::other("the layer stream has already failed"));
         }
         loop {
             match self.source.blocking_recv() {
@@ -121,7 +122,7 @@ impl<'scope> FeedReader<'scope> {
                 Some(Feed::Data(bytes)) => {
                     return match self.take(&bytes) {
                         true => Ok(Some(bytes)),
-                        false => Err(io::Error::other("the layer's bytes were refused")),
+                        false => Err(io::Error::other("the layer data is too long or cannot be stored")),
                     };
                 }
                 Some(Feed::End) => {
@@ -136,7 +137,7 @@ impl<'scope> FeedReader<'scope> {
         }
     }
 
-    /// False when no more is wanted, for which there is a reason at the end.
+    /// Counts and queues a chunk. Returns false on failure, which `finish` reports.
     fn take(&mut self, bytes: &Bytes) -> bool {
         let length = bytes.len() as u64;
         let count = self.count.fetch_add(length, Ordering::Relaxed) + length;
@@ -149,7 +150,7 @@ impl<'scope> FeedReader<'scope> {
         self.batch.1 < BATCH || self.hand_on()
     }
 
-    /// Has kept what has come since the last time. False when the disk takes no more.
+    /// Sends the current batch to the writer thread. Returns false if that thread has failed.
     fn hand_on(&mut self) -> bool {
         let (batch, _) = std::mem::take(&mut self.batch);
         let is_taken = self.keeper.send(batch).is_ok();
@@ -158,7 +159,7 @@ impl<'scope> FeedReader<'scope> {
     }
 }
 
-/// Hashes what comes and writes it down; returns the digest once that was all.
+/// Hashes all batches and writes them to `blob`. Returns the digest.
 fn keep(
     batches: &Receiver<Vec<Bytes>>,
     mut blob: File,

@@ -1,13 +1,13 @@
-//! One layer's pipeline: three threads that work while somebody else downloads.
+//! The three-thread pipeline that unpacks a layer while it downloads.
 //!
 //! ```text
 //! feed -> [decompress] -> blocks -> [hash, untar]
 //!            |
-//!            +-> [hash, keep]
+//!            +-> [hash, store]
 //! ```
 //!
-//! Blocks go back to be used again. When either side fails, the other one stops; damaged data is
-//! read on to its end though, so that the digest, which is the better explanation, can be told.
+//! Blocks are recycled. When one side fails, the other stops. Corrupt input is still read to the
+//! end, because a digest mismatch is the more useful error.
 
 use std::fs::File;
 use std::io::{self, BufRead, Read};
@@ -26,34 +26,36 @@ use crate::task::cancel::Stop;
 use shoal_files::archive::{Archive, TarError};
 
 const BLOCK: usize = 256 << 10;
-/// Blocks between two threads: enough to even out their speeds, and 2 MiB at most.
+/// Number of blocks queued between the threads (2 MiB), enough to smooth out speed differences.
 const BLOCKS: usize = 8;
 
-/// What a layer has to be; nothing when it comes from a file that only the caller knows.
+/// The digests to verify a layer against. They are unset for imports, where they are not known in
+/// advance.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Expected {
     /// Digest and length of the compressed bytes.
     pub(crate) blob: Option<(Digest, u64)>,
-    /// Digest of the bytes behind the compression.
+    /// Digest of the uncompressed archive.
     pub(crate) diff_id: Option<Digest>,
-    /// When nobody wants it any more. The feed can't say so once it is whole, and a few kilobytes can be hours of work.
+    /// The cancellation flag. Closing the feed is not enough, because a few kilobytes that were
+    /// already received can take hours to unpack.
     pub(crate) stop: Stop,
 }
 
-/// What a layer turned out to be.
+/// The digests and sizes of an unpacked layer.
 #[derive(Debug, Clone)]
 pub(crate) struct Unpacked {
     pub(crate) blob: Digest,
     pub(crate) blob_size: u64,
     pub(crate) diff_id: Digest,
     pub(crate) compression: Compression,
-    /// Bytes that its files hold.
+    /// The total file size in bytes.
     pub(crate) content: u64,
 }
 
-/// Unpacks what comes from `feed` into the empty directory `root` and keeps it in `blob`.
+/// Unpacks `feed` into the empty directory `root` and writes the compressed bytes to `blob`.
 ///
-/// Blocks the thread. After an error both hold whatever they hold: throw them away.
+/// Blocks the thread. After an error, the caller must discard both outputs.
 pub(crate) fn unpack(
     feed: mpsc::Receiver<Feed>,
     blob: File,
@@ -63,8 +65,8 @@ pub(crate) fn unpack(
     let (full, blocks) = sync_channel(BLOCKS);
     let (used, free) = channel();
     let diff_id = expected.diff_id;
-    // The errors of the disk end the transfer at once, unless there is a digest to ask: wrong bytes can make a disk refuse
-    // them, and who has sent them is to be found out.
+    // A disk error aborts the transfer immediately unless a digest is expected. Corrupt data can
+    // also cause disk errors, and the digest shows whether the sender is at fault.
     let disk_failed = AtomicBool::new(false);
     let has_digest = expected.blob.is_some();
     let is_given_up =
@@ -80,7 +82,7 @@ pub(crate) fn unpack(
         (decoder.join().unwrap_or(Err(LayerError::Stopped)), extracted)
     });
     let (decoded, extracted) = match (decoded, extracted) {
-        // Both have only been told to stop, or one of them.
+        // `Stopped` is usually a consequence, so prefer any other error.
         (
             Err(LayerError::Stopped),
             Err(LayerError::Extract(ExtractError::Tar(TarError::Read(_)))),
@@ -114,7 +116,7 @@ struct Extracted {
     content: u64,
 }
 
-/// A block of the unpacked stream, or its true end.
+/// A block of decompressed data, or the verified end of the stream.
 enum Block {
     Data(Vec<u8>, usize),
     End,
@@ -134,17 +136,17 @@ fn decode(
     if is_given_up() {
         return Err(LayerError::Stopped);
     }
-    // What the stream itself has to say explains more than what decoding it met.
+    // Report stream errors, such as a digest mismatch, before decoding errors.
     let (blob, size) = feed.finish()?;
     let (compression, complete) = pumped?;
-    // Only now: what ends here has been verified.
+    // Send `End` only after the blob has been verified.
     if !complete || full.send(Block::End).is_err() {
         return Err(LayerError::Stopped);
     }
     Ok(Decoded { blob, size, compression })
 }
 
-/// Returns whether all blocks were taken.
+/// Decompresses the feed into blocks. Returns false if the receiver stopped early.
 fn pump(
     feed: &mut FeedReader<'_>,
     compression: Compression,
@@ -192,7 +194,7 @@ fn untar(
     Ok(Extracted { diff_id: archive.into_source().hasher.finish(), content })
 }
 
-/// The unpacked stream, hashed as it comes.
+/// A reader that hashes the decompressed blocks as they arrive.
 struct BlockReader {
     blocks: Receiver<Block>,
     used: Sender<Vec<u8>>,
@@ -232,7 +234,7 @@ impl BufRead for BlockReader {
             let used = std::mem::take(&mut self.current);
             (self.position, self.length) = (0, 0);
             if !used.is_empty() {
-                // The decoder may have read everything already.
+                // The decoder may already have finished.
                 let _ = self.used.send(used);
             }
             match self.blocks.recv() {
@@ -241,7 +243,7 @@ impl BufRead for BlockReader {
                     (self.current, self.length) = (block, length);
                 }
                 Ok(Block::End) => self.ended = true,
-                Err(_) => return Err(io::Error::other("the layer's data has stopped")),
+                Err(_) => return Err(io::Error::other("the layer stream ended unexpectedly")),
             }
         }
         Ok(&self.current[self.position..self.length])

@@ -1,14 +1,15 @@
-//! Streams of xz (tukaani.org/xz/xz-file-format.txt).
+//! Decompresses xz streams (tukaani.org/xz/xz-file-format.txt).
 
 use std::io::{self, BufRead, ErrorKind, Read};
 
 use liblzma::bufread::XzDecoder;
 use liblzma::stream::{CONCATENATED, Error, Stream};
 
-/// Bytes that a stream may ask of a reader: twice what `xz -9` asks it to remember, and what goes with that.
+/// Decoder memory limit in bytes: twice the dictionary size of `xz -9`, plus overhead.
 const MOST_MEMORY: u64 = 129 << 20;
 
-/// The bytes behind the compression. Streams may follow each other, with zeros between them (2.2, "Stream Padding").
+/// An xz decoder that accepts concatenated streams with zero padding (section 2.2, "Stream
+/// Padding").
 pub(super) struct XzReader<R>(XzDecoder<R>);
 
 impl<R: BufRead> XzReader<R> {
@@ -23,7 +24,7 @@ impl<R: BufRead> Read for XzReader<R> {
         self.0.read(buffer).map_err(|error| {
             let why = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
                 Some(Error::MemLimit) => {
-                    format!("the xz data wants more than {} MiB of memory", MOST_MEMORY >> 20)
+                    format!("the xz data requires more than {} MiB of memory", MOST_MEMORY >> 20)
                 }
                 Some(inner) => format!("the xz data is damaged: {inner}"),
                 None if error.kind() == ErrorKind::UnexpectedEof => {
@@ -40,9 +41,9 @@ impl<R: BufRead> Read for XzReader<R> {
 mod tests {
     use super::*;
 
-    /// What `printf data | xz` writes.
+    /// The output of `printf data | xz`.
     const DATA: &[u8] = b"\xfd7zXZ\0\0\x04\xe6\xd6\xb4F\x02\0!\x01\x16\0\0\0t/\xe5\xa3\x01\0\x03data\0\x7foF\x9d\x92\x9f)\xc3\0\x01\x1c\x04o,\x9c\xc1\x1f\xb6\xf3}\x01\0\0\0\0\x04YZ";
-    /// The same, but it wants 256 MiB to be remembered.
+    /// Like `DATA`, but declaring a 256 MiB dictionary.
     const LARGE: &[u8] = b"\xfd7zXZ\0\0\x04\xe6\xd6\xb4F\x02\0!\x01 \0\0\0\x09\x88\xa5v\x01\0\x03data\0\x7foF\x9d\x92\x9f)\xc3\0\x01\x1c\x04o,\x9c\xc1\x1f\xb6\xf3}\x01\0\0\0\0\x04YZ";
 
     fn read(bytes: &[u8]) -> io::Result<String> {
@@ -52,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_may_follow_each_other() {
+    fn reads_concatenated_streams() {
         assert_eq!(read(&[DATA, &[0; 8], DATA].concat()).unwrap(), "datadata");
         let cut = read(&DATA[..DATA.len() - 1]).unwrap_err();
         assert_eq!(cut.kind(), ErrorKind::UnexpectedEof);
@@ -68,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_that_wants_too_much_memory_is_refused() {
+    fn rejects_stream_over_memory_limit() {
         assert!(read(LARGE).unwrap_err().to_string().contains("MiB of memory"));
     }
 }

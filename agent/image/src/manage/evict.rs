@@ -1,8 +1,9 @@
-//! Room for new images: what can be made again and what interrupted pulls have left goes before the disk is full, then
-//! what builds remember, then images that nobody uses, by age and if they can be had again.
+//! Frees disk space before the disk fills up. Data is evicted in this order: regenerable blobs and
+//! leftovers of interrupted pulls, the build cache, then unused images that can be pulled again,
+//! least recently used first.
 //!
-//! When an image was used last is the time of its configuration's blob, so that it costs no more than a write
-//! of metadata, and outlives the agent.
+//! An image's last use is stored as the timestamp of its config blob, which costs only a metadata
+//! write and survives restarts.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,28 +19,29 @@ use crate::oci::digest::Digest;
 use crate::store::peer_client::{KnownAs, Removal};
 use crate::store::{ImageStore, Inner, PruneSteps};
 
-/// An image that was used since then stays: one that was just pulled has no container yet.
+/// Minimum idle time before an image can be evicted. Protects a freshly pulled image that has no
+/// container yet.
 const IDLE: Duration = Duration::from_secs(600);
-const WHAT: &str = "to make room";
-/// What people read of an image that went by itself.
+const WHAT: &str = "the eviction candidates";
+/// The reason shown to users when an image is evicted.
 const REASON: &str = "the disk is nearly full";
 
 impl ImageStore {
-    /// Removes images when the disk is nearly full, and says which. Those that containers are made of stay, those
-    /// that no registry has, and those that a service needs and too few other nodes have.
+    /// Evicts images if the disk is nearly full and returns what was removed. Keeps images that
+    /// containers use, that no registry has, or that a service needs and too few other nodes have.
     ///
     /// # Errors
     ///
-    /// When the disk can't be looked at, or the index can't be written.
+    /// Fails if the free space cannot be determined or the index cannot be written.
     pub async fn make_room(&self) -> Result<Pruned, ImageError> {
         self.inner.make_room().await
     }
 }
 
 impl Inner {
-    /// The same. Returns when the disk has their room back.
+    /// Evicts data if the disk is nearly full, and waits until the space has been released.
     pub(crate) async fn make_room(self: &Arc<Self>) -> Result<Pruned, ImageError> {
-        // Who comes second finds the room that was made.
+        // Serialize evictions so that a second caller sees the space that the first freed.
         let _turn = self.evictions.lock().await;
         let look = move |store: &Arc<Self>| {
             if store.content.is_overdue() {
@@ -47,11 +49,11 @@ impl Inner {
             }
             let root = store.content.layout().root();
             let wanted = missing(root);
-            let wanted = wanted.map_err(|error| ImageError::io("look at", root, error))?;
+            let wanted = wanted.map_err(|error| ImageError::io("check free space in", root, error))?;
             if wanted == 0 {
                 return Ok((0, 0, Vec::new()));
             }
-            // A build's steps can run again.
+            // The build cache can be regenerated, so evict it before images.
             let until = SystemTime::now().checked_sub(IDLE);
             let mut freed = store.content.drop_copies() + store.drop_waiting();
             if freed < wanted {
@@ -71,7 +73,7 @@ impl Inner {
         self.blocking(WHAT, move |store| store.remove_idle(wanted, freed, idle)).await
     }
 
-    /// Does work on a thread that may block. Where that finds the disk full, images that nobody uses make room for it.
+    /// Runs `work` on a blocking thread. If it fills the disk, unused images are evicted.
     pub(crate) fn spawn<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Arc<Self>) -> T + Send + 'static,
@@ -88,7 +90,8 @@ impl Inner {
         })
     }
 
-    /// Those of these images that services need from here. None: nobody is in reach who can say.
+    /// Returns the images among `ids` that services need this node to keep, or `None` if no manager
+    /// is reachable.
     pub(crate) async fn needed(&self, ids: Vec<Digest>) -> Option<BTreeSet<Digest>> {
         let Some(peers) = self.peers.get().filter(|_| !ids.is_empty()) else {
             return Some(BTreeSet::new());
@@ -102,7 +105,8 @@ impl Inner {
         is_whole.then(|| needed.collect())
     }
 
-    /// Removes images until so many bytes are free, of which some are already.
+    /// Removes idle images until `wanted` bytes have been freed, counting the `freed` bytes already
+    /// reclaimed.
     fn remove_idle(
         &self,
         wanted: u64,
@@ -114,7 +118,7 @@ impl Inner {
             if all.freed >= wanted {
                 break;
             }
-            // Somebody may have begun to use it, or named it, since it was looked at.
+            // Check again, because the image may have been used or tagged since it was selected.
             let (removed, freed) = self.freeing(|index| {
                 let goes = index.is_at_registry(&id) && self.content.users(&id).is_empty();
                 Ok(goes.then(|| index.take(&id)))
@@ -134,7 +138,7 @@ impl Inner {
         Ok(all)
     }
 
-    /// Images that may go, with the time when they were used last; the oldest first.
+    /// Returns the evictable images with their last use times, oldest first.
     fn idle(&self) -> Vec<(SystemTime, Digest)> {
         let index = self.catalog.current();
         let can_go = |id: &&Digest| index.is_at_registry(id) && self.content.users(id).is_empty();

@@ -1,7 +1,7 @@
-//! Blobs of the cluster's registry that are on this node: of any kind, as they were pushed.
+//! Stores this node's blobs of the built-in registry exactly as they were pushed.
 //!
-//! They lie beside the images. Where an image and the registry have the same blob, both names are of one file, so
-//! that it takes its room once.
+//! They share the image store's directory. A blob that a local image also has is hard-linked, so it
+//! uses disk space only once.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -19,14 +19,14 @@ use crate::store::{ImageStore, Inner, Staging, names, use_now};
 
 const PIECE: usize = 256 << 10;
 
-/// The blobs. Clones share them.
+/// The built-in registry's blob storage on this node. Clones share the same storage.
 #[derive(Clone)]
 pub struct Shelf {
     store: Arc<Inner>,
 }
 
-/// A blob on its way in. Nobody sees it; dropped, it goes, and what the process has left when it is killed goes at
-/// its next start.
+/// A blob upload in progress. It is invisible until committed, and is removed on drop or, after a
+/// crash, at the next start.
 pub struct Incoming {
     store: Arc<Inner>,
     staging: Staging,
@@ -37,7 +37,7 @@ pub struct Incoming {
 }
 
 impl ImageStore {
-    /// What the cluster's registry has on this node.
+    /// Returns the built-in registry's blob storage.
     #[must_use]
     pub fn shelf(&self) -> Shelf {
         Shelf { store: Arc::clone(&self.inner) }
@@ -45,11 +45,11 @@ impl ImageStore {
 }
 
 impl Shelf {
-    /// Opens a blob, and tells its size; none when it is not here.
+    /// Opens a blob and returns it with its size, or `None` if this node does not have it.
     ///
     /// # Errors
     ///
-    /// When it can't be read.
+    /// Fails if the blob cannot be read.
     pub async fn open(&self, digest: &Digest) -> Result<Option<(File, u64)>, ImageError> {
         self.at(digest, |_, path| {
             let file = File::open(path)?;
@@ -59,12 +59,12 @@ impl Shelf {
         .await
     }
 
-    /// The size of a blob that somebody is about to need, which keeps it from [`Self::sweep`] for a while; none when
-    /// it is not here.
+    /// Returns a blob's size and marks it as recently used, which protects it from [`Self::sweep`].
+    /// Returns `None` if this node does not have it.
     ///
     /// # Errors
     ///
-    /// When it can't be looked at.
+    /// Fails if the blob's metadata cannot be read or updated.
     pub async fn want(&self, digest: &Digest) -> Result<Option<u64>, ImageError> {
         self.at(digest, |_, path| {
             let size = fs::metadata(path)?.len();
@@ -74,16 +74,17 @@ impl Shelf {
         .await
     }
 
-    /// Takes a blob in that an image of this node has; none when no image does. For those alone who may have any image.
+    /// Links a blob of a local image into the registry and returns its size, or `None` if no image
+    /// has it. Only call this for clients that may read every image.
     ///
     /// # Errors
     ///
-    /// When it can't be taken in.
+    /// Fails if the blob cannot be synced or linked.
     pub async fn adopt(&self, digest: &Digest) -> Result<Option<u64>, ImageError> {
         let wanted = digest.clone();
         self.at(digest, move |store, path| {
             let own = store.content.layout().blob(&wanted);
-            // As in `keep`: an image is there before the disk has it.
+            // Sync first, because image blobs become visible before they are durable.
             File::open(&own)?.sync_data()?;
             match fs::hard_link(own, path) {
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
@@ -94,11 +95,11 @@ impl Shelf {
         .await
     }
 
-    /// Removes a blob from this node, if it is here.
+    /// Removes a blob from this node if it exists.
     ///
     /// # Errors
     ///
-    /// When its file can't be moved away.
+    /// Fails if the file cannot be moved to the trash.
     pub async fn remove(&self, digest: &Digest) -> Result<(), ImageError> {
         let path = self.store.content.layout().shelved(digest);
         let remove = move |store: &Arc<Inner>| store.content.janitor().discard(&path);
@@ -119,11 +120,11 @@ impl Shelf {
         self.store.blocking(digest.as_str(), work).await
     }
 
-    /// Begins a blob.
+    /// Starts a blob upload.
     ///
     /// # Errors
     ///
-    /// When there is no place for it.
+    /// Fails if the staging file cannot be created.
     pub async fn receive(&self) -> Result<Incoming, ImageError> {
         let begin = |store: &Arc<Inner>| {
             let staging = store.content.staging()?;
@@ -133,14 +134,15 @@ impl Shelf {
             let (hasher, room) = (Hasher::for_digest(None), Room::new());
             Ok(Incoming { store: Arc::clone(store), staging, file, hasher, size: 0, room })
         };
-        self.store.blocking("of the registry", begin).await
+        self.store.blocking("a registry blob", begin).await
     }
 
-    /// Removes the blobs that are not needed and that nobody has wanted for so long. Returns how many.
+    /// Removes the blobs that are not in `needed` and have been unused for `idle`. Returns how many
+    /// were removed.
     ///
     /// # Errors
     ///
-    /// When the folder can't be read.
+    /// Fails if the directory cannot be read.
     pub async fn sweep(
         &self,
         needed: BTreeSet<Digest>,
@@ -163,22 +165,22 @@ impl Shelf {
             }
             Ok(gone)
         };
-        self.store.blocking("of the registry", sweep).await
+        self.store.blocking("a registry blob", sweep).await
     }
 }
 
 impl Incoming {
-    /// Bytes that have come.
+    /// Returns the number of bytes received.
     #[must_use]
     pub fn size(&self) -> u64 {
         self.size
     }
 
-    /// Takes more of it. After an error it is gone.
+    /// Appends `bytes`. The upload is discarded on error.
     ///
     /// # Errors
     ///
-    /// When the disk has no room for it.
+    /// Fails if the disk is full or cannot be written.
     pub async fn write(mut self, bytes: Bytes) -> Result<Self, ImageError> {
         let store = Arc::clone(&self.store);
         let write = move |store: &Arc<Inner>| {
@@ -193,14 +195,15 @@ impl Incoming {
             self.size += bytes.len() as u64;
             Ok(self)
         };
-        store.blocking("of the registry", write).await
+        store.blocking("a registry blob", write).await
     }
 
-    /// Keeps it, if it is what the digest says; else it is gone. Tells whether it is.
+    /// Commits the blob if it matches `digest`, and discards it otherwise. Returns whether it
+    /// matched.
     ///
     /// # Errors
     ///
-    /// When it can't be written to the disk.
+    /// Fails if the blob cannot be written to disk.
     pub async fn keep(self, digest: &Digest) -> Result<bool, ImageError> {
         let (store, digest) = (Arc::clone(&self.store), digest.clone());
         let keep = move |store: &Arc<Inner>| {
@@ -213,16 +216,17 @@ impl Incoming {
             if got != digest {
                 return Ok(false);
             }
-            // A manifest that names it is on the managers' disks before anybody sees it: so is this.
+            // Manifests are stored durably by the managers, so the blobs they refer to must be
+            // durable too.
             self.file.sync_data().map_err(failed)?;
             fs::rename(self.staging.path().join("blob"), &path).map_err(failed)?;
             Ok(true)
         };
-        store.blocking("of the registry", keep).await
+        store.blocking("a registry blob", keep).await
     }
 }
 
-/// The digest of a whole file, made in the way of another.
+/// Hashes a file from the start with the algorithm of `like`.
 fn again(mut file: &File, like: &Digest) -> io::Result<Digest> {
     file.rewind()?;
     let (mut hasher, mut piece) = (Hasher::for_digest(Some(like)), vec![0; PIECE]);

@@ -1,8 +1,8 @@
-//! Digests: names of content that prove it.
+//! Content digests.
 //!
-//! A [`Digest`] is valid by construction (OCI image-spec, descriptor.md, "Digests"), so it can be
-//! used as a file name. Only the two registered algorithms are known: a digest that can't be
-//! checked is refused where it is read.
+//! A [`Digest`] is valid by construction (OCI image-spec, descriptor.md, "Digests"), so it is safe
+//! to use as a file name. Only the two registered algorithms are supported, and any other is
+//! rejected during parsing.
 
 use std::fmt;
 use std::str::FromStr;
@@ -18,15 +18,16 @@ use shoal_files::truncate::excerpt;
 #[serde(try_from = "String", into = "String")]
 pub struct Digest(Arc<str>);
 
-/// A text that is not a digest.
+/// An error returned when parsing an invalid digest.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a digest: want sha256: and 64, or sha512: and 128, lower-case hex digits")]
+#[error("invalid digest {text:?}: expected sha256: followed by 64, or sha512: followed by 128, \
+     lower-case hex digits")]
 pub struct DigestError {
-    /// The text, shortened if it is long.
+    /// The rejected input, truncated if it is long.
     pub text: String,
 }
 
-/// The ways to make a digest.
+/// A digest algorithm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Algorithm {
     /// SHA-256, which nearly all images use.
@@ -52,7 +53,7 @@ impl Algorithm {
 }
 
 impl Digest {
-    /// The SHA-256 digest of some bytes.
+    /// Computes the SHA-256 digest of `bytes`.
     #[must_use]
     pub fn of(bytes: &[u8]) -> Self {
         let mut hasher = Hasher::new(Algorithm::Sha256);
@@ -60,31 +61,31 @@ impl Digest {
         hasher.finish()
     }
 
-    /// How it was made.
+    /// Returns the digest's algorithm.
     #[must_use]
     pub fn algorithm(&self) -> Algorithm {
         if self.0.starts_with("sha512:") { Algorithm::Sha512 } else { Algorithm::Sha256 }
     }
 
-    /// The hex digits alone.
+    /// Returns the hex digits without the algorithm prefix.
     #[must_use]
     pub fn hex(&self) -> &str {
         &self.0[self.algorithm().name().len() + 1..]
     }
 
-    /// Twelve hex digits: enough for people.
+    /// Returns the first 12 hex digits, for display.
     #[must_use]
     pub fn short(&self) -> &str {
         &self.hex()[..12]
     }
 
-    /// The whole text, `sha256:…`.
+    /// Returns the full digest, including the algorithm prefix.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Does this digest name these bytes?
+    /// Returns whether `bytes` hash to this digest.
     #[must_use]
     pub fn matches(&self, bytes: &[u8]) -> bool {
         let mut hasher = Hasher::new(self.algorithm());
@@ -135,7 +136,7 @@ impl fmt::Debug for Digest {
     }
 }
 
-/// Makes a digest of bytes that come in pieces.
+/// An incremental digest calculator.
 #[derive(Clone)]
 pub(crate) enum Hasher {
     Sha256(sha2::Sha256),
@@ -150,7 +151,7 @@ impl Hasher {
         }
     }
 
-    /// The hasher that can check `expected`; SHA-256 when nothing is expected.
+    /// Creates a hasher for the algorithm of `expected`, defaulting to SHA-256.
     pub(crate) fn for_digest(expected: Option<&Digest>) -> Self {
         Self::new(expected.map_or(Algorithm::Sha256, Digest::algorithm))
     }
@@ -186,7 +187,7 @@ mod tests {
     const EMPTY: &str = "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
     #[test]
-    fn digests_name_their_bytes() {
+    fn digest_matches_its_content() {
         let digest: Digest = EMPTY.parse().unwrap();
         assert_eq!(Digest::of(b""), digest);
         assert!(digest.matches(b""));
@@ -204,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_that_could_be_paths_or_other_hashes_are_refused() {
+    fn rejects_malformed_and_unsupported_digests() {
         for text in [
             "",
             "sha256:",

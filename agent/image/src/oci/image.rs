@@ -1,4 +1,4 @@
-//! Images as the rest of the node sees them.
+//! The image types exposed to the rest of the agent.
 
 use std::time::{Duration, SystemTime};
 
@@ -7,60 +7,60 @@ use shoal_proto::spec::platform::Platform;
 
 use crate::oci::digest::Digest;
 
-/// An image that is on this node, whole and verified.
+/// A complete, verified image on this node.
 #[derive(Debug, Clone)]
 pub struct Image {
-    /// Digest of its configuration: what Docker calls the image's id.
+    /// The image ID, which is the digest of its config.
     pub id: Digest,
-    /// What to run in it, and as whom (OCI image-spec, config.md).
+    /// The image config (OCI image-spec, config.md).
     pub config: ImageConfiguration,
-    /// How to tell that a container of it is well, where the image says so.
+    /// The image's health check, if it defines one.
     pub health_check: Option<HealthCheck>,
-    /// Its layers' diff ids, lowest first.
+    /// The diff IDs of the layers, lowest first.
     pub layers: Vec<Digest>,
-    /// Digest of its manifest, for its own platform.
+    /// The digest of the platform-specific manifest.
     pub manifest_digest: Digest,
-    /// What it can run on.
+    /// The platform that the image runs on.
     pub platform: Platform,
-    /// Short names with tags: `nginx:latest`.
+    /// The tags in short form, such as `nginx:latest`.
     pub tags: Vec<String>,
-    /// `NAME@DIGEST` as pulled; the digest of the index if there was one.
+    /// The `NAME@DIGEST` references that it was pulled by. Multi-platform images use the index
+    /// digest.
     pub digests: Vec<String>,
-    /// Bytes that the files of its layers hold.
+    /// The total size of the unpacked layers in bytes.
     pub size: u64,
 }
 
-/// A health check of an image's, in Docker's terms (Dockerfile reference, "HEALTHCHECK"). Zero
-/// stands for the default.
+/// An image's health check (Dockerfile reference, "HEALTHCHECK"). Zero values select the defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HealthCheck {
     /// `["NONE"]`, `["CMD", argv...]` or `["CMD-SHELL", line]`.
     pub test: Vec<String>,
-    /// Between two checks.
+    /// Time between checks.
     pub interval: Duration,
-    /// How long one may take.
+    /// Time limit for one check.
     pub timeout: Duration,
-    /// While failures don't count.
+    /// Startup period during which failures are not counted.
     pub start_period: Duration,
-    /// Between two checks in the start period.
+    /// Time between checks during the start period.
     pub start_interval: Duration,
-    /// Failures in a row that make it unhealthy.
+    /// Consecutive failures needed to report unhealthy.
     pub retries: u32,
 }
 
-/// A line of a list of images.
+/// One entry of an image listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImageSummary {
-    /// Digest of its configuration.
+    /// The image ID, which is the digest of its config.
     pub id: Digest,
-    /// Short names with tags.
+    /// The tags in short form.
     pub tags: Vec<String>,
-    /// `NAME@DIGEST` as pulled.
+    /// The `NAME@DIGEST` references that the image was pulled by.
     pub digests: Vec<String>,
-    /// When it was built, if it says so.
+    /// The creation time, if the config records it.
     pub created: Option<SystemTime>,
-    /// Bytes that the files of its layers hold.
+    /// The total size of the unpacked layers in bytes.
     pub size: u64,
-    /// What it can run on.
+    /// The platform that the image runs on.
     pub platform: Platform,
 }

@@ -1,26 +1,26 @@
-//! JSON that others have written.
+//! Parses untrusted JSON in bounded memory.
 //!
-//! Two bytes of a document, `0,`, take a hundred in memory once they are a value among others: four
-//! megabytes take half a gigabyte. So values are counted before any is made.
+//! Two bytes of input (`0,`) take about 100 bytes once parsed, so a 4 MB document can take 500 MB.
+//! Values are therefore counted before parsing.
 
 use serde::de::DeserializeOwned;
 
 use shoal_files::truncate::excerpt;
 
-/// Values, keys included, in one document. An index with a hundred platforms, or a configuration
-/// with a thousand variables, has some thousand.
+/// Maximum number of keys and values in a document. An index with 100 platforms or a config with
+/// 1,000 variables has a few thousand.
 const MAX_VALUES: usize = 100_000;
 
-/// Why a document can't be read; foreign text in it is short.
+/// A JSON parse error. Any quoted input is truncated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum JsonError {
     #[error("{0}")]
     Invalid(String),
-    #[error("it holds more than {MAX_VALUES} values")]
+    #[error("document contains more than {MAX_VALUES} values")]
     TooMany,
 }
 
-/// Reads a document, unless it is built to take memory.
+/// Parses a document, rejecting it if it has too many values.
 pub(crate) fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, JsonError> {
     if values(bytes) > MAX_VALUES {
         return Err(JsonError::TooMany);
@@ -28,7 +28,8 @@ pub(crate) fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, JsonError> {
     serde_json::from_slice(bytes).map_err(|error| JsonError::Invalid(excerpt(&error.to_string())))
 }
 
-/// No fewer than there are: each but the first follows one of these signs, outside of strings.
+/// Returns an upper bound on the number of values. Each value after the first follows a `,`, `:`,
+/// `[` or `{` outside a string.
 fn values(bytes: &[u8]) -> usize {
     let (mut count, mut in_string, mut escaped) = (1, false, false);
     for byte in bytes {
@@ -48,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn documents_of_many_values_are_refused_before_they_are_read() {
+    fn rejects_too_many_values_before_parsing() {
         assert_eq!(values(br#"{"a\\\",": [1, 2], "b": "[,,,"}"#), 7);
         let many = |count| format!("[{}0]", "0,".repeat(count));
         assert_eq!(read::<Vec<u8>>(many(MAX_VALUES).as_bytes()), Err(JsonError::TooMany));
@@ -58,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_in_a_line() {
+    fn error_message_is_truncated() {
         let long = format!("{:?}", "x".repeat(1 << 20));
         assert!(read::<u8>(long.as_bytes()).unwrap_err().to_string().len() < 1000);
     }

@@ -1,6 +1,6 @@
-//! Manifests and indexes: read, checked, and the right one chosen. Pure: no I/O.
+//! Parses and validates manifests and indexes, and selects a platform. Does no I/O.
 //!
-//! OCI image-spec 1.1 and Docker's schema 2, which differ in media types only.
+//! Supports OCI image-spec 1.1 and Docker schema 2, which differ only in media types.
 
 use std::time::Duration;
 
@@ -20,75 +20,77 @@ const DOCKER_LIST: &str = "application/vnd.docker.distribution.manifest.list.v2+
 const DOCKER_MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+json";
 const DOCKER_CONFIG: &str = "application/vnd.docker.container.image.v1+json";
 
-/// What a client says that it understands, in the order of its preference.
+/// The media types for the `Accept` header, in order of preference.
 pub(crate) const ACCEPT: [&str; 4] = [OCI_INDEX, OCI_MANIFEST, DOCKER_LIST, DOCKER_MANIFEST];
 
-/// Longest manifest, index or configuration, as in containerd and in the distribution-spec's
-/// "Pushing Manifests".
+/// Maximum size in bytes of a manifest, index or config, as in containerd and the distribution-spec
+/// ("Pushing Manifests").
 pub(crate) const MAX_DOCUMENT: u64 = 4 << 20;
 
-/// Layers of an image, as many as Docker has ever made: their paths must fit into one page, which
-/// is what mount(2) takes.
+/// Maximum number of layers per image, as in Docker. Their paths must fit in the single page of
+/// options that mount(2) accepts.
 pub(crate) const MAX_LAYERS: usize = 127;
 
-/// Volumes that an image may declare: each is a folder and a mount of every container of it.
+/// Maximum number of volumes that an image may declare. Each costs every container a directory and
+/// a mount.
 const MAX_VOLUMES: usize = 1000;
-/// Bytes of a time, a signal or a platform.
+/// Maximum length in bytes of a timestamp, signal name or platform.
 const MAX_WORD: usize = 255;
 
-/// What is wrong with a manifest, an index or an image configuration.
+/// An error in a manifest, index or image config.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum ManifestError {
-    #[error("it is not valid: {0}")]
+    #[error("document is not valid: {0}")]
     Json(String),
-    #[error("it has {count} {what}, and {limit} are the most that can be used")]
+    #[error("document has {count} {what}, but the limit is {limit}")]
     TooMany { what: &'static str, count: usize, limit: usize },
     #[error(
-        "it is of schema version {0}, and only version 2 is supported; push the image again with a current tool"
+        "unsupported schema version {0}: only version 2 is supported; push the image again with \
+         a current tool"
     )]
     Schema(u64),
-    #[error("it is both an index and a manifest")]
+    #[error("document has the fields of both an index and a manifest")]
     Ambiguous,
-    #[error("it is of type {0:?}, which is neither a manifest nor an index")]
+    #[error("media type {0:?} is neither a manifest nor an index")]
     Type(String),
-    #[error("it holds {0:?} and not a container image")]
+    #[error("artifact type {0:?} is not a container image")]
     NotAnImage(String),
-    #[error("it has {layers} layers and its configuration {diff_ids}")]
+    #[error("the manifest has {layers} layers but the configuration has {diff_ids}")]
     Layers { layers: usize, diff_ids: usize },
     #[error(transparent)]
     Digest(#[from] DigestError),
 }
 
-/// A blob that a manifest names.
+/// A blob referenced by a manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Blob {
     pub(crate) digest: Digest,
     pub(crate) size: u64,
 }
 
-/// One image: its configuration and its layers, lowest first.
+/// An image manifest: the config and the layers, lowest first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Manifest {
     pub(crate) config: Blob,
     pub(crate) layers: Vec<Blob>,
 }
 
-/// One image for each of several platforms.
+/// An image index with one manifest per platform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Index {
     manifests: Vec<(Option<Platform>, Blob)>,
 }
 
-/// What a tag or digest can name.
+/// A manifest or an index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Document {
     Index(Index),
     Manifest(Manifest),
 }
 
-/// Reads a manifest or an index. What it is, its own `mediaType` says, then the response's type,
-/// then its fields; a document that has the fields of both is refused (CVE-2021-41190).
+/// Parses a manifest or index. The kind is determined by `mediaType`, then `content_type`, then the
+/// fields present. A document with the fields of both is rejected (CVE-2021-41190).
 pub(crate) fn read(content_type: Option<&str>, bytes: &[u8]) -> Result<Document, ManifestError> {
     let value: serde_json::Value = json::read(bytes).map_err(json)?;
     match value.get("schemaVersion").and_then(serde_json::Value::as_u64) {
@@ -108,11 +110,11 @@ pub(crate) fn read(content_type: Option<&str>, bytes: &[u8]) -> Result<Document,
         Some(other) => Err(ManifestError::Type(excerpt(other))),
         None if index => read_index(value),
         None if manifest => read_manifest(value),
-        None => Err(ManifestError::Type(excerpt(sent.unwrap_or("nothing known")))),
+        None => Err(ManifestError::Type(excerpt(sent.unwrap_or("unknown")))),
     }
 }
 
-/// What a manifest or an index of this node's says that it is. Those that say nothing are the OCI's manifests.
+/// Returns the media type of a stored manifest or index, defaulting to an OCI manifest.
 pub(crate) fn media_type(bytes: &[u8]) -> &'static str {
     let value: serde_json::Value = json::read(bytes).unwrap_or_default();
     match value.get("mediaType").and_then(serde_json::Value::as_str) {
@@ -154,13 +156,13 @@ fn read_manifest(value: serde_json::Value) -> Result<Document, ManifestError> {
 }
 
 impl Index {
-    /// The manifests that it names.
+    /// Returns the digests of the listed manifests.
     pub(crate) fn digests(&self) -> impl Iterator<Item = &Digest> {
         self.manifests.iter().map(|(_, blob)| &blob.digest)
     }
 
-    /// The manifest that suits a platform best; the earlier one of two that suit it as well. One
-    /// that names no platform counts as the last resort.
+    /// Returns the manifest that best matches `wanted`. Ties go to the first entry, and an entry
+    /// without a platform is the last resort.
     pub(crate) fn choose(&self, wanted: &Platform) -> Option<&Blob> {
         let rank = |platform: &Option<Platform>| match platform {
             Some(platform) => wanted.rank(platform),
@@ -170,7 +172,7 @@ impl Index {
         ranked.min_by_key(|(rank, _)| *rank).map(|(_, blob)| blob)
     }
 
-    /// The platforms that there are, without the attestations that builders add.
+    /// Returns the available platforms, excluding attestation manifests.
     pub(crate) fn platforms(&self) -> Vec<Platform> {
         let mut platforms: Vec<_> = self
             .manifests
@@ -184,7 +186,8 @@ impl Index {
     }
 }
 
-/// An image's configuration with its lists in a stable order, and its layers' diff ids.
+/// Parses and validates an image config, sorting its ports and volumes. Also returns the layers'
+/// diff IDs.
 pub(crate) fn read_config(
     bytes: &[u8],
 ) -> Result<(ImageConfiguration, Vec<Digest>), ManifestError> {
@@ -197,7 +200,7 @@ pub(crate) fn read_config(
     at_most("volumes", volumes, MAX_VOLUMES)?;
     let diff_ids =
         config.rootfs().diff_ids().iter().map(|id| id.parse()).collect::<Result<_, _>>()?;
-    // JSON maps, which oci-spec reads through a hash map.
+    // oci-spec reads these JSON maps through a hash map, so their order is random.
     let sorted = |list: &Option<Vec<String>>| {
         let mut list = list.clone();
         list.iter_mut().for_each(|list| list.sort());
@@ -211,8 +214,8 @@ pub(crate) fn read_config(
     Ok((config, diff_ids))
 }
 
-/// The health check in a configuration: Docker's addition, which the OCI's types leave out.
-/// Nothing when there is none or it is not in Docker's form.
+/// Extracts the health check from an image config. It is a Docker extension that the OCI types
+/// omit. Returns `None` if it is absent or malformed.
 #[must_use]
 pub fn read_health_check(bytes: &[u8]) -> Option<HealthCheck> {
     #[derive(serde::Deserialize)]
@@ -241,7 +244,7 @@ pub fn read_health_check(bytes: &[u8]) -> Option<HealthCheck> {
     let config = outer.config?;
     let check = config.healthcheck.filter(|check| !check.test.is_empty())?;
     let mut test = check.test;
-    // The line is for the image's own shell if it has one (Dockerfile's SHELL).
+    // Run a shell-form check with the image's SHELL, if it sets one.
     let shell = config.shell.filter(|shell| !shell.is_empty() && test[0] == "CMD-SHELL");
     if let Some(shell) = shell {
         test.splice(..1, [vec!["CMD".to_owned()], shell].concat());
@@ -256,7 +259,7 @@ pub fn read_health_check(bytes: &[u8]) -> Option<HealthCheck> {
     })
 }
 
-/// The platform that a configuration names; nothing when it leaves it out.
+/// Returns the platform of an image config, if it specifies one.
 pub(crate) fn platform_of(config: &ImageConfiguration) -> Option<Platform> {
     let (os, architecture) = (config.os().to_string(), config.architecture());
     let named = !os.is_empty() && !matches!(architecture, Arch::Other(name) if name.is_empty());
@@ -272,12 +275,13 @@ fn json(error: impl ToString) -> ManifestError {
     ManifestError::Json(excerpt(&error.to_string()))
 }
 
-/// What is short in every image is copied without a thought: for each step of a build, each mount, each row of a list.
+/// Limits fields that are normally short, because they are cloned for every build step, mount and
+/// list row.
 fn check_lengths(config: &ImageConfiguration) -> Result<(), ManifestError> {
     let length = |text: &Option<String>| text.as_ref().map_or(0, String::len);
     let steps = config.history().iter().flatten().map(|step| step.created());
     for time in steps.chain([config.created()]) {
-        at_most("bytes in a time", length(time), MAX_WORD)?;
+        at_most("bytes in a timestamp", length(time), MAX_WORD)?;
     }
     let platform = format!("{}{}", config.os(), config.architecture());
     at_most("bytes in its platform", platform.len() + length(config.variant()), MAX_WORD)?;

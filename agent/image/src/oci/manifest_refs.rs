@@ -1,5 +1,5 @@
-//! What a manifest names, whatever it is of: an image, an index of several, or anything else that registries keep
-//! (OCI image-spec 1.1, manifest.md and image-index.md). Pure: no I/O.
+//! Extracts the references from any manifest that a registry stores: an image, an index or an
+//! artifact (OCI image-spec 1.1, manifest.md and image-index.md). Does no I/O.
 
 use std::collections::BTreeMap;
 
@@ -10,20 +10,20 @@ use crate::oci::json;
 use crate::oci::manifest::{ManifestError, OCI_INDEX, OCI_MANIFEST};
 use shoal_files::truncate::excerpt;
 
-/// What a registry has to know of a manifest.
+/// The references and metadata that a registry needs from a manifest.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Outline {
-    /// What it is.
+    /// The manifest's media type.
     pub media_type: String,
-    /// What it was made for, such as a signature; none of an image.
+    /// The artifact type, such as a signature. Falls back to the config's media type.
     pub artifact_type: Option<String>,
-    /// Blobs that belong to it.
+    /// The referenced config and layer blobs.
     pub blobs: Vec<Digest>,
-    /// Other manifests that belong to it.
+    /// The referenced child manifests.
     pub manifests: Vec<Digest>,
-    /// The manifest that it is about, such as the image that it signs.
+    /// The subject manifest, such as the image that a signature applies to.
     pub subject: Option<Digest>,
-    /// Its annotations.
+    /// The manifest's annotations.
     pub annotations: BTreeMap<String, String>,
 }
 
@@ -49,11 +49,12 @@ struct Descriptor {
 }
 
 impl Outline {
-    /// Reads a manifest that was sent as being of a type.
+    /// Parses a manifest that was uploaded with `content_type`.
     ///
     /// # Errors
     ///
-    /// When it is none, is of an old schema, or could be taken for two different things (CVE-2021-41190).
+    /// Fails if the document is not a manifest, uses an old schema, or has an ambiguous type
+    /// (CVE-2021-41190).
     pub fn read(content_type: Option<&str>, bytes: &[u8]) -> Result<Self, ManifestError> {
         let fields: Fields =
             json::read(bytes).map_err(|error| ManifestError::Json(excerpt(&error.to_string())))?;
@@ -72,14 +73,15 @@ impl Outline {
             return Err(ManifestError::Type(excerpt(sent)));
         }
         if !is_index && fields.config.is_none() {
-            return Err(ManifestError::Type(excerpt(sent.unwrap_or("nothing known"))));
+            return Err(ManifestError::Type(excerpt(sent.unwrap_or("unknown"))));
         }
         let usual = if is_index { OCI_INDEX } else { OCI_MANIFEST };
         let media_type = own.or(sent.map(str::to_owned)).unwrap_or_else(|| usual.to_owned());
-        // Without a word about what it was made for, its configuration tells (distribution-spec, "Listing Referrers").
+        // Without `artifactType`, use the config's media type (distribution-spec, "Listing
+        // Referrers").
         let kind = fields.config.as_ref().and_then(|config| config.media_type.clone());
         let artifact_type = fields.artifact_type.filter(|own| !own.is_empty()).or(kind);
-        // Layers with addresses of their own are kept elsewhere.
+        // Foreign layers, which have URLs, are not stored in the registry.
         let is_here = |one: &Descriptor| one.urls.as_ref().is_none_or(Vec::is_empty);
         let layers = fields.layers.into_iter().flatten();
         let blobs = fields.config.into_iter().chain(layers).filter(is_here);
@@ -104,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_tells_what_belongs_to_it() {
+    fn extracts_references_from_manifest_and_index() {
         let text = format!(
             r#"{{"schemaVersion":2,"config":{{"mediaType":"text/x","digest":"{}","size":2}},
                 "layers":[{{"digest":"{}","size":1}},{{"digest":"{}","size":1,"urls":["http://a/"]}}],
@@ -128,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_be_taken_for_something_else_is_refused() {
+    fn rejects_invalid_and_ambiguous_manifests() {
         for (sent, text) in [
             (None, "{}"),
             (None, "[]"),

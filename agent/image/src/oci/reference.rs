@@ -1,7 +1,7 @@
-//! Names of images, as `distribution/reference` defines them.
+//! Image references, as defined by `distribution/reference`.
 //!
-//! `nginx` means `docker.io/library/nginx:latest`. A [`Reference`] always has a registry and a
-//! repository and, unless it has a digest, a tag.
+//! `nginx` means `docker.io/library/nginx:latest`. A [`Reference`] always has a registry, a
+//! repository, and a tag or digest.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,7 +13,7 @@ use shoal_files::truncate::excerpt;
 
 const OFFICIAL: &str = "library/";
 const DEFAULT_TAG: &str = "latest";
-/// Registry and repository together.
+/// Maximum combined length of the registry and repository.
 const MAX_NAME: usize = 255;
 const MAX_TAG: usize = 128;
 
@@ -26,7 +26,7 @@ pub struct Reference {
     digest: Option<Digest>,
 }
 
-/// Why a text is not an image name.
+/// An error returned when parsing an invalid image reference.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum ReferenceError {
@@ -34,65 +34,65 @@ pub enum ReferenceError {
     Empty,
     #[error("image name {text:?} has upper-case letters in its repository; use lower case")]
     UpperCase { text: String },
-    #[error("image name {text:?} is not [REGISTRY/]NAME[:TAG][@DIGEST]: {part} {value:?} is wrong")]
+    #[error("invalid {part} {value:?} in image name {text:?}: expected [REGISTRY/]NAME[:TAG][@DIGEST]")]
     Part { text: String, part: &'static str, value: String },
-    #[error("image name {text:?} has a wrong digest: {source}")]
+    #[error("invalid image name {text:?}: {source}")]
     Digest { text: String, source: DigestError },
     #[error("image name {text:?} is longer than {MAX_NAME} characters")]
     TooLong { text: String },
-    #[error("image name {text:?} is an image's id, not a name; a registry needs a name")]
+    #[error("{text:?} is an image id, but an image name is required")]
     Id { text: String },
 }
 
 impl Reference {
-    /// The registry's host and, if it isn't the usual one, port: `docker.io`, `localhost:5000`.
+    /// Returns the registry host with its optional port, such as `docker.io` or `localhost:5000`.
     #[must_use]
     pub fn registry(&self) -> &str {
         &self.registry
     }
 
-    /// The repository in the registry: `library/nginx`.
+    /// Returns the repository, such as `library/nginx`.
     #[must_use]
     pub fn repository(&self) -> &str {
         &self.repository
     }
 
-    /// The tag; `latest` when neither tag nor digest was given.
+    /// Returns the tag, which is `latest` if neither a tag nor a digest was given.
     #[must_use]
     pub fn tag(&self) -> Option<&str> {
         self.tag.as_deref()
     }
 
-    /// The digest that the image must have.
+    /// Returns the digest that the reference is pinned to, if any.
     #[must_use]
     pub fn digest(&self) -> Option<&Digest> {
         self.digest.as_ref()
     }
 
-    /// Registry and repository: `docker.io/library/nginx`.
+    /// Returns the registry and repository, such as `docker.io/library/nginx`.
     #[must_use]
     pub fn name(&self) -> String {
         format!("{}/{}", self.registry, self.repository)
     }
 
-    /// The same repository at a digest, without the tag.
+    /// Returns a reference to `digest` in the same repository, without a tag.
     #[must_use]
     pub fn at(&self, digest: Digest) -> Self {
         Self { tag: None, digest: Some(digest), ..self.clone() }
     }
 
-    /// The same by its tag alone, where it has one.
+    /// Returns the reference without its digest, or `None` if it has no tag.
     #[must_use]
     pub fn without_digest(&self) -> Option<Self> {
         self.tag.is_some().then(|| Self { digest: None, ..self.clone() })
     }
 
-    /// The short form that people write: without `docker.io/library/`, with the tag.
+    /// Returns the short form, such as `nginx:latest`, which omits `docker.io/library/`.
     #[must_use]
     pub fn familiar(&self) -> String {
         let mut text = match (self.registry.as_str(), self.repository.strip_prefix(OFFICIAL)) {
             (DOCKER_HUB, Some(short)) if !short.contains('/') => short.to_owned(),
-            // Unless its first part would be taken for another registry.
+            // Omit `docker.io` unless the first component would then parse as a registry.
             (DOCKER_HUB, _) if split_registry(&self.repository).0 == DOCKER_HUB => {
                 self.repository.clone()
             }
@@ -138,7 +138,7 @@ impl FromStr for Reference {
                 (rest, Some(digest))
             }
         };
-        // A colon after the last slash starts a tag; one before it, a port.
+        // A colon after the last slash starts the tag. An earlier colon starts the port.
         let slash = rest.rfind('/').map_or(0, |at| at + 1);
         let (name, tag) = match rest[slash..].find(':') {
             None => (rest, None),
@@ -202,7 +202,8 @@ fn is_registry(registry: &str) -> bool {
         })
 }
 
-/// `[a-z0-9]+` joined by one dot, one or two underscores or any number of dashes.
+/// Returns whether `component` consists of `[a-z0-9]+` runs joined by one dot, one or two
+/// underscores, or dashes.
 fn is_component(component: &str) -> bool {
     let bytes = component.as_bytes();
     let word = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
@@ -213,7 +214,7 @@ fn is_component(component: &str) -> bool {
 }
 
 impl fmt::Display for Reference {
-    /// The full form, with registry: it parses to the same reference.
+    /// Formats the fully qualified reference, which parses back to the same value.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut text = self.name();
         self.push_version(&mut text);

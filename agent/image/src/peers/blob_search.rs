@@ -1,4 +1,5 @@
-//! One blob that this node looks for at others. As long as it does, others are sent to it for the same blob.
+//! Fetches one blob from peers. While the fetch is active, other nodes that need the blob are
+//! directed to this node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,30 +19,31 @@ use crate::store::Inner;
 use crate::store::inflight_blobs::Arrival;
 use crate::store::peer_client::{Part, Peer, PeerError, Peers, Wanted};
 
-/// Parts of one blob that are asked for at once, of several nodes where there are several.
+/// Maximum number of concurrent part requests per blob, spread across the available peers.
 const AT_ONCE: usize = 4;
-/// Bytes that are handed on at once: a reader that is slow has some dozens of them waiting.
+/// Size in bytes of the chunks sent to the reader. A slow reader has a few dozen queued.
 const PIECE: usize = 64 << 10;
-/// The longest wait for an answer.
+/// Timeout for one peer request.
 const SILENCE: Duration = Duration::from_secs(10);
-/// A node that is still getting the blob itself is left when nothing has come of it for so long.
+/// How long a peer that is itself still downloading may make no progress before it is dropped.
 const STANDSTILL: Duration = Duration::from_secs(30);
-/// Before a node is asked again that had nothing yet; it has waited for some itself.
+/// Delay before retrying a peer that had no data yet. The peer has already long-polled.
 const PAUSE: Duration = Duration::from_millis(50);
-/// What nodes must give in a second on average. In a crowd all are as slow as the registry is to one of them.
+/// Minimum average throughput in bytes per second. It is low because peers that pull together are
+/// limited by one node's registry download.
 const SLOWEST: u64 = 64 << 10;
-/// How often the managers are asked for other nodes.
+/// Maximum number of peer lookups sent to the managers per blob.
 const SEARCHES: usize = 8;
-/// A node that does not answer is asked for nothing for so long ...
+/// How long an unresponsive peer is denylisted.
 const AFTER_SILENCE: Duration = Duration::from_secs(60);
-/// ... and one that has sent something else than was asked for.
+/// How long a peer that sent invalid data is denylisted.
 const AFTER_LIES: Duration = Duration::from_secs(600);
 
 pub(crate) struct Search {
     store: Arc<Inner>,
     peers: Arc<dyn Peers>,
     wanted: Wanted,
-    /// Only one at a time is asked, so that it is known whose the bytes are.
+    /// Whether to use one peer at a time, so that corrupt data can be attributed.
     is_doubtful: bool,
     state: Mutex<State>,
     has: AtomicBool,
@@ -49,14 +51,14 @@ pub(crate) struct Search {
 
 #[derive(Default)]
 struct State {
-    /// Who is asked, and when something last came of it.
+    /// The active peers, each with the time it last sent data.
     asked: Vec<(Peer, Instant)>,
     avoid: BTreeSet<NodeId>,
     givers: BTreeSet<NodeId>,
     searches: usize,
-    /// See [`Wanted`].
+    /// Whether peers are the last resort. See [`Wanted`].
     is_last: bool,
-    /// Whoever is sent here waits while there is one.
+    /// Marks the blob as in flight, so that requesting peers wait for it.
     arrival: Option<Arrival>,
 }
 
@@ -67,7 +69,7 @@ impl Search {
         wanted: Wanted,
         is_doubtful: bool,
     ) -> Self {
-        // Whoever is sent here has to find it.
+        // Register the blob before other nodes can be directed here.
         let arrival = Some(store.content.arrivals().begin(&wanted.blob));
         Self {
             store: Arc::clone(store),
@@ -79,33 +81,33 @@ impl Search {
         }
     }
 
-    /// The blob is in the store.
+    /// Records that the blob has been stored.
     pub(crate) fn has_it(&self) {
         self.has.store(true, Ordering::Relaxed);
     }
 
-    /// The registry has failed this node. Others may have more luck with it, or have got it meanwhile: they are asked
-    /// once more.
+    /// Restarts the peer lookup after the registry failed. Other nodes may be able to reach it or
+    /// may have the blob by now.
     pub(crate) async fn begin_anew(&self) {
         let mut state = self.state.lock().await;
         (state.is_last, state.searches) = (true, 0);
-        // Those behind it in line are before it now: they must not wait for it any more.
+        // This node may now wait for nodes that started later, so they must stop waiting for it.
         state.arrival = None;
     }
 
-    /// What has come was something else. Returns whether some of it was other nodes'; a single one is not believed
-    /// for a while.
+    /// Handles a failed verification. Returns whether any of the data came from peers. If only one
+    /// peer contributed, it is denylisted.
     pub(crate) async fn blame(&self) -> bool {
         let state = self.state.lock().await;
         if let Some(node) = state.givers.first().filter(|_| state.givers.len() == 1) {
-            tracing::warn!(node.id = %node, blob = %self.wanted.blob, "a node sends wrong bytes");
+            tracing::warn!(node.id = %node, blob = %self.wanted.blob, "peer sent corrupt data");
             self.store.shunned.add(*node, AFTER_LIES);
         }
         !state.givers.is_empty()
     }
 
-    /// Sends what nodes have of the blob into `feed`, after the bytes that `progress` has counted, and its end.
-    /// Returns whether that is all: the rest is to be had elsewhere.
+    /// Streams the blob from peers into `feed`, resuming at the offset in `progress`. Returns false
+    /// if the rest must be fetched from another source.
     pub(crate) async fn blob(
         &self,
         size: u64,
@@ -121,7 +123,7 @@ impl Search {
                 while !data.is_empty() {
                     let piece = data.split_to(data.len().min(PIECE));
                     let length = piece.len() as u64;
-                    // Whoever reads has stopped, and knows why.
+                    // The reader has stopped and reports its own error.
                     if feed.send(Feed::Data(piece)).await.is_err() {
                         return true;
                     }
@@ -135,7 +137,7 @@ impl Search {
         timeout(longest, all).await.unwrap_or(false)
     }
 
-    /// Bytes of the blob, as the first node says that has all of it.
+    /// Returns the blob size reported by the first peer that has the complete blob.
     pub(crate) async fn size(&self) -> Option<u64> {
         let found = async {
             loop {
@@ -148,14 +150,15 @@ impl Search {
         timeout(STANDSTILL, found).await.ok().flatten()
     }
 
-    /// The whole blob, checked, if a node has it by then and it is not longer than that.
+    /// Fetches and verifies a blob of at most `longest` bytes. Returns `None` if no peer provides
+    /// it in time.
     pub(crate) async fn document(&self, longest: u64, patience: Duration) -> Option<Bytes> {
         let found = async {
             loop {
                 let peer = self.peer(0).await?;
                 match self.whole(&peer, longest).await {
                     Some(bytes) if self.wanted.blob.matches(&bytes) => return Some(bytes),
-                    Some(_) => self.leave(&peer, "it sends something else", AFTER_LIES).await,
+                    Some(_) => self.leave(&peer, "digest mismatch", AFTER_LIES).await,
                     None => {}
                 }
             }
@@ -171,17 +174,17 @@ impl Search {
             match part.size {
                 Some(size) if got.len() as u64 == size => return Some(got.freeze()),
                 Some(size) if size <= longest && (got.len() as u64) < size => {}
-                // It is still getting it.
+                // The peer is still downloading the blob.
                 None if got.len() as u64 <= longest => {}
                 _ => {
-                    self.leave(peer, "it sends more than there is", AFTER_LIES).await;
+                    self.leave(peer, "blob is larger than expected", AFTER_LIES).await;
                     return None;
                 }
             }
         }
     }
 
-    /// A part, of one node after the other until it is whole; nothing when nobody has the rest.
+    /// Fetches one byte range, trying peers round-robin. Returns `None` if no peer can complete it.
     async fn part(&self, at: u64, length: u64) -> Option<Bytes> {
         let mut got = BytesMut::new();
         let mut turn = at / PART;
@@ -200,21 +203,22 @@ impl Search {
         }
     }
 
-    /// Somebody to ask; nobody when all have been.
+    /// Selects a peer, querying the managers if necessary. Returns `None` when no peers are left.
     async fn peer(&self, turn: u64) -> Option<Peer> {
-        // Held while the managers are asked: the other parts need the same answer.
+        // Hold the lock during the lookup so that concurrent parts share its result.
         let mut state = self.state.lock().await;
         if state.asked.is_empty() && state.searches < SEARCHES {
             state.searches += 1;
             let mut avoid = self.store.shunned.now();
             avoid.extend(&state.avoid);
             state.asked = self.find(state.is_last, &avoid).await;
-            // One damaged layer is not to cost all images that a node alone has. What comes is checked anyway.
+            // As a last resort, retry denylisted peers. One corrupt layer should not block all
+            // images that only that node has, and the data is verified anyway.
             if state.asked.is_empty() && state.is_last && avoid != state.avoid {
                 state.asked = self.find(true, &state.avoid).await;
             }
             if state.asked.is_empty() {
-                // Others are sent here from now on.
+                // The managers now direct other nodes here, so stop searching.
                 state.searches = SEARCHES;
             }
         }
@@ -223,27 +227,27 @@ impl Search {
         Some(state.asked[turn].0.clone())
     }
 
-    /// Whom the managers name, but for those.
+    /// Queries the managers for peers, excluding `avoid`.
     async fn find(&self, is_last: bool, avoid: &BTreeSet<NodeId>) -> Vec<(Peer, Instant)> {
         let found = self.peers.find(&Wanted { is_last, ..self.wanted.clone() }, avoid).await;
         let new = found.into_iter().filter(|peer| !avoid.contains(&peer.node));
         new.map(|peer| (peer, Instant::now())).collect()
     }
 
-    /// What a node gives; nothing when it is not asked any more.
+    /// Reads a range from `peer`. Returns `None` if the peer has been dropped.
     async fn read(&self, peer: &Peer, at: u64, length: u64) -> Option<Part> {
         let read = self.peers.read(peer, &self.wanted, at, length);
-        let silent = || Err(PeerError::Failed("it does not answer".to_owned()));
+        let silent = || Err(PeerError::Failed("request timed out".to_owned()));
         let (reason, time) = match timeout(SILENCE, read).await.unwrap_or_else(|_| silent()) {
-            // It says that it has all, so nothing more will come.
+            // The peer reports a complete blob, so no more data will arrive.
             Ok(Part { data, size: Some(size) }) if data.is_empty() && (1..=at).contains(&size) => {
-                tracing::warn!(node.id = %peer.node, blob = %self.wanted.blob, "a node's copy is too short");
-                ("its copy is too short".to_owned(), Duration::ZERO)
+                tracing::warn!(node.id = %peer.node, blob = %self.wanted.blob, "peer has a truncated copy of the blob");
+                ("blob is truncated".to_owned(), Duration::ZERO)
             }
             Ok(part) if part.data.len() as u64 <= length => {
                 return self.note(peer, !part.data.is_empty()).await.then_some(part);
             }
-            Ok(_) => ("it sends more than was asked for".to_owned(), AFTER_LIES),
+            Ok(_) => ("response is longer than requested".to_owned(), AFTER_LIES),
             Err(error @ PeerError::Missing) => (error.to_string(), Duration::ZERO),
             Err(error) => (error.to_string(), AFTER_SILENCE),
         };
@@ -251,14 +255,15 @@ impl Search {
         None
     }
 
-    /// Something has come of a node, or nothing yet. Returns whether it is still asked.
+    /// Records whether `peer` sent data and drops it if it has stalled. Returns whether the
+    /// response can be used.
     async fn note(&self, peer: &Peer, came: bool) -> bool {
         let mut state = self.state.lock().await;
         if came {
             state.givers.insert(peer.node);
         }
         let Some((_, moved)) = state.asked.iter_mut().find(|(one, _)| one == peer) else {
-            // Another part has found it wanting; what it gave is as good as before.
+            // Another request has dropped this peer, but the data it sent is still usable.
             return came;
         };
         if came {
@@ -268,18 +273,18 @@ impl Search {
         let stands_still = moved.elapsed() > STANDSTILL;
         drop(state);
         match stands_still {
-            true => self.leave(peer, "nothing comes of it", Duration::ZERO).await,
+            true => self.leave(peer, "transfer stalled", Duration::ZERO).await,
             false => tokio::time::sleep(PAUSE).await,
         }
         !stands_still
     }
 
-    /// Asks a node for nothing more of this blob, nor for any other for so long.
+    /// Stops using `peer` for this blob and denylists it for `time`.
     async fn leave(&self, peer: &Peer, reason: &str, time: Duration) {
         let mut state = self.state.lock().await;
         state.asked.retain(|(one, _)| one != peer);
         if state.avoid.insert(peer.node) {
-            tracing::debug!(node.id = %peer.node, blob = %self.wanted.blob, reason, "a node does not serve");
+            tracing::debug!(node.id = %peer.node, blob = %self.wanted.blob, reason, "dropping peer");
         }
         if !time.is_zero() {
             self.store.shunned.add(peer.node, time);

@@ -1,5 +1,5 @@
-//! Parts of blobs for other nodes, also of those that are still on their way here: in a crowd each gets them from those
-//! that began before.
+//! Serves blob ranges to other nodes, including blobs that are still downloading. When many nodes
+//! pull at once, each streams from the nodes that started earlier.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -15,19 +15,19 @@ use crate::store::ImageStore;
 use crate::store::blob_reader::OpenBlob;
 use crate::store::peer_client::Part;
 
-/// Whoever asks for what has not come yet waits here for so long, and then asks again.
+/// How long a request waits for data that has not arrived before the peer has to retry.
 const HOLD: Duration = Duration::from_secs(2);
-/// Between two looks at a file that grows. To be told of each piece would cost more than to look.
+/// Interval for polling a growing file. Polling is cheaper than a notification per chunk.
 const LOOK: Duration = Duration::from_millis(10);
-/// Less is not sent on as long as more comes.
+/// Minimum number of bytes to send while the blob is still downloading.
 const LEAST: u64 = 64 << 10;
 
-/// A part for another node.
+/// A blob range to send to another node.
 #[derive(Debug)]
 pub struct Given<P> {
-    /// Without bytes: they have not come yet.
+    /// The data. If it is empty, it is not available yet and the peer should retry.
     pub part: Part,
-    /// To be dropped when it has been sent.
+    /// The upload permit. Drop it once the data has been sent.
     pub turn: Option<P>,
 }
 
@@ -38,8 +38,8 @@ impl<P> Default for Given<P> {
 }
 
 impl ImageStore {
-    /// The blob that another node means by a digest. `any_form`: that is a layer's own, and whichever blob holds it here
-    /// will do.
+    /// Returns the digest of the blob to serve for a peer's request. If `any_form` is set, `digest`
+    /// is a diff ID and any local blob of that layer is acceptable.
     #[must_use]
     pub fn meant_blob(&self, digest: Digest, any_form: bool) -> Digest {
         let layer = self.inner.content.layer_blob(&digest).filter(|_| any_form);
@@ -66,7 +66,8 @@ impl ImageStore {
         let deadline = Instant::now() + HOLD;
         let content = &self.inner.content;
         if content.is_made(blob) && !content.has_blob(blob) {
-            // To pack it takes its time, and goes on when nobody waits here any more.
+            // Packing a locally built layer is slow, so let it continue after this request times
+            // out.
             let (store, wanted) = (self.clone(), blob.clone());
             let packing = tokio::spawn(async move { store.open_blob(&wanted).await });
             if timeout_at(deadline, packing).await.is_err() {
@@ -74,7 +75,8 @@ impl ImageStore {
             }
         }
         let (open, size) = loop {
-            // In this order: a blob is here before it is no longer on its way.
+            // Check in-flight blobs first: a blob is stored before it stops being in flight, so
+            // this order cannot miss it.
             let coming = content.arrivals().file(blob);
             if let Some(open) = self.open_blob(blob).await? {
                 let size = open.size();
@@ -103,7 +105,7 @@ impl ImageStore {
     }
 }
 
-/// What has been written of a blob.
+/// Opens the part of a blob that has been written so far.
 fn so_far(file: Arc<File>) -> Option<OpenBlob> {
     let size = file.metadata().ok()?.len();
     Some(OpenBlob::new(file, size))

@@ -1,16 +1,16 @@
-//! Authentication at registries: challenges (RFC 9110, 11.6.1) and Docker's token protocol
+//! Registry authentication: challenges (RFC 9110, section 11.6.1) and Docker's token protocol
 //! (distribution, docs/spec/auth/token.md).
 
 use serde::Deserialize;
 
-/// What a registry wants to see.
+/// An authentication challenge from a registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Challenge {
     Basic,
     Bearer { realm: String, service: Option<String>, scope: Option<String> },
 }
 
-/// What a request carries.
+/// The `Authorization` header of a request.
 #[derive(Clone)]
 pub(super) enum Authorization {
     None,
@@ -28,7 +28,7 @@ impl Authorization {
     }
 }
 
-/// A token server's answer: one of the two fields is set.
+/// A token server's response. Servers set either of the two fields.
 #[derive(Deserialize)]
 pub(super) struct TokenAnswer {
     token: Option<String>,
@@ -41,7 +41,7 @@ impl TokenAnswer {
     }
 }
 
-/// The first challenge of `WWW-Authenticate` headers that is understood.
+/// Parses `WWW-Authenticate` headers, preferring a Bearer challenge over Basic.
 pub(super) fn challenge<'a>(headers: impl Iterator<Item = &'a str>) -> Option<Challenge> {
     let mut basic = None;
     for header in headers {
@@ -66,7 +66,8 @@ pub(super) fn challenge<'a>(headers: impl Iterator<Item = &'a str>) -> Option<Ch
     basic
 }
 
-/// `key=value` and `key="value"`, with commas between and, inside quotes, backslashes.
+/// Parses comma-separated `key=value` and `key="value"` pairs, with backslash escapes inside
+/// quotes.
 fn parameters(text: &str) -> Vec<(String, String)> {
     let mut found = Vec::new();
     let mut rest = text;
@@ -105,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn challenges_of_real_registries() {
+    fn parses_real_registry_challenges() {
         let hub = r#"Bearer realm="https://auth.docker.io/token",service="registry.docker.io",scope="repository:library/nginx:pull,push""#;
         assert_eq!(
             challenge([hub].into_iter()),
@@ -126,7 +127,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_header_is_read_or_refused(text in "(Bearer )?[ -~]{0,60}") {
+        fn arbitrary_header_does_not_panic(text in "(Bearer )?[ -~]{0,60}") {
             let _ = challenge([text.as_str()].into_iter());
         }
     }

@@ -1,26 +1,26 @@
-//! Waits between attempts.
+//! Exponential backoff for registry requests.
 
 use std::time::Duration;
 
-/// Attempts in a row that may fail before a transfer is given up.
+/// Maximum number of consecutive failed attempts.
 const ATTEMPTS: u32 = 5;
 const FIRST: Duration = Duration::from_millis(200);
-/// The longest that a server's `Retry-After` is waited for. Who would have to wait longer is told so instead.
+/// The longest `Retry-After` to honor. If the server requests more, the operation fails instead.
 const LONGEST: Duration = Duration::from_secs(120);
 
-/// Counts failures that come one after another.
+/// Tracks consecutive failures.
 #[derive(Debug, Default)]
 pub(crate) struct Backoff {
     failures: u32,
 }
 
 impl Backoff {
-    /// Something has arrived: the next failure is a first one.
+    /// Resets the failure count after progress.
     pub(crate) const fn progress(&mut self) {
         self.failures = 0;
     }
 
-    /// Waits before the next attempt; returns `false`, at once, when there should be none.
+    /// Sleeps before the next attempt. Returns `false` immediately if the caller should give up.
     pub(crate) async fn wait(&mut self, asked: Option<Duration>) -> bool {
         self.failures += 1;
         let Some(pause) = pause(self.failures, asked) else { return false };
@@ -29,7 +29,7 @@ impl Backoff {
     }
 }
 
-/// After so many failures; none when there should be no further attempt.
+/// Returns the delay after `failures` failures, or `None` to give up.
 fn pause(failures: u32, asked: Option<Duration>) -> Option<Duration> {
     if failures >= ATTEMPTS {
         return None;
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_gets_the_pause_that_it_asks_for_or_is_left() {
+    fn honors_retry_after_up_to_limit() {
         let minutes = |count: u64| Some(Duration::from_secs(60 * count));
         assert_eq!(pause(1, minutes(1)), minutes(1));
         assert_eq!(pause(1, minutes(60)), None);

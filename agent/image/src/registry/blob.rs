@@ -1,4 +1,4 @@
-//! Transfers of large blobs, taken up again where they broke.
+//! Resumable blob downloads.
 
 use reqwest::StatusCode;
 use reqwest::header::{CONTENT_RANGE, RANGE};
@@ -10,10 +10,10 @@ use crate::oci::digest::Digest;
 use crate::progress::Counter;
 
 impl Session {
-    /// Sends a blob's bytes into `feed`, and its end when as many as `size` have come. It goes on after
-    /// those that `progress` has counted, which have come from elsewhere.
+    /// Streams a blob into `feed`, resuming at the offset in `progress`, and sends `Feed::End` when
+    /// it is complete.
     ///
-    /// Returns early and without an error when nobody reads any more: the reader knows why.
+    /// Returns `Ok` early if the reader has stopped, because the reader reports its own error.
     pub(crate) async fn blob(
         &self,
         digest: &Digest,
@@ -26,14 +26,14 @@ impl Session {
             let before = progress.current();
             let error = match self.blob_from(digest, size, feed, progress).await {
                 Ok(true) => {
-                    // Longer or shorter than it should be is for the reader to say.
+                    // The reader validates the length.
                     let _ = feed.send(Feed::End).await;
                     return Ok(());
                 }
                 Ok(false) => return Ok(()),
                 Err(error) => error,
             };
-            // A byte for each connection is no progress.
+            // Require real progress, so that one byte per connection cannot cause endless retries.
             let got = progress.current();
             if got >= before + SLOWEST {
                 backoff.progress();
@@ -41,11 +41,11 @@ impl Session {
             if !error.is_transient() || !backoff.wait(error.retry_after()).await {
                 return Err(error);
             }
-            tracing::debug!(blob = %digest, at = got, %error, "taking a transfer up again");
+            tracing::debug!(blob = %digest, at = got, %error, "resuming blob download");
         }
     }
 
-    /// One attempt. Returns whether the reader still reads.
+    /// Makes one download attempt. Returns false if the reader has stopped.
     async fn blob_from(
         &self,
         digest: &Digest,
@@ -59,7 +59,8 @@ impl Session {
         let ask = Ask { headers: &headers, ..Ask::default() };
         let answer = self.request(&format!("blobs/{digest}"), &ask).await?;
         let mut answer = self.blob_found(answer, digest).await?;
-        // A server that knows no ranges starts again: pass over what is here already.
+        // A server without range support restarts from the beginning, so skip the bytes already
+        // received.
         let mut skip = if starts_at(&answer, got) { 0 } else { got };
         while let Some(mut piece) = answer.piece().await? {
             let passed = skip.min(piece.len() as u64);

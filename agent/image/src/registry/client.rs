@@ -1,14 +1,13 @@
-//! Requests: the one place of this crate that talks to the network.
+//! The HTTP client for registries.
 //!
-//! The operator names a registry; the registry names others: where a blob is stored, who gives
-//! tokens. What a registry names is its word alone, and whoever controls it may want this node's
-//! credentials, or answers that only this node can get. So
+//! A registry refers the client to other servers for blobs and tokens. A malicious registry could
+//! use this to steal credentials or for SSRF, so these rules apply:
 //!
-//! - what authenticates a request goes to the server that it is for, and not on to another scheme,
-//!   host or port that this one redirects to;
-//! - an [`Answer`] tells whether that server gave it itself, since nobody else may ask for a login;
-//! - what is on this machine or its link is asked only when the registry is there too ([`Reach`]);
-//! - no redirect leaves TLS.
+//! - Credentials are not forwarded on redirects to another scheme, host or port.
+//! - An [`Answer`] records whether it was redirected, because only the original server may request
+//!   credentials.
+//! - Local and link-local addresses are allowed only if the registry itself is local ([`Reach`]).
+//! - Redirects from HTTPS to HTTP are rejected.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,17 +23,17 @@ use super::ssrf_guard::{Apart, Reach, Standing};
 use super::upload::Part;
 use super::{RegistryError, tls};
 
-/// The longest wait for a connection.
+/// Timeout for establishing a connection.
 pub(super) const CONNECT: Duration = Duration::from_secs(15);
-/// The longest silence on a connection.
+/// Maximum time without receiving data.
 pub(super) const SILENCE: Duration = Duration::from_secs(60);
-/// What must come in as much waiting as [`SILENCE`]: a blob that drips in byte by byte holds one of
-/// the node's few downloads.
+/// Minimum number of bytes per [`SILENCE`] period, so that a trickling server cannot hold one of
+/// the node's few download slots.
 pub(super) const SLOWEST: u64 = 16 << 10;
-/// Redirects of one request, as in Go.
+/// Maximum number of redirects per request, as in Go.
 pub(super) const REDIRECTS: usize = 10;
 
-/// What is asked of a server.
+/// The method, headers and body of a request.
 #[derive(Default)]
 pub(super) struct Ask<'a> {
     pub(super) method: Method,
@@ -42,20 +41,20 @@ pub(super) struct Ask<'a> {
     pub(super) body: Option<Body>,
 }
 
-/// What goes along. It is made anew for each attempt.
+/// A request body that can be replayed for each attempt.
 pub(super) enum Body {
     Bytes(Bytes),
     File(Part),
 }
 
 impl Ask<'_> {
-    /// Without content. What changes something is not followed elsewhere.
+    /// Creates a request without content. POST gets an empty body, which disables redirects.
     pub(super) fn empty(method: Method) -> Self {
         let body = (method == Method::POST).then(|| Body::Bytes(Bytes::new()));
         Self { method, headers: &[], body }
     }
 
-    /// Bytes of a file that have gone so far: of others it does not matter.
+    /// Returns the number of bytes of a file body sent so far, or 0 for other bodies.
     fn sent(&self) -> u64 {
         match &self.body {
             Some(Body::File(part)) => part.sent(),
@@ -64,26 +63,27 @@ impl Ask<'_> {
     }
 }
 
-/// The way to one registry, and to others that it points to. Cheap to clone.
+/// An HTTP client for one registry and the servers that it refers to. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Client {
-    /// As in image names, for messages.
+    /// The registry name as written in image references, for messages.
     name: Arc<str>,
     /// The registry's host, as in its URLs.
     host: Arc<str>,
-    /// Its port; none for the usual one.
+    /// The registry's port, or `None` for the default.
     port: Option<u16>,
-    /// Where the certificate of its authority belongs.
+    /// The path at which to install the registry's CA certificate.
     put_at: Option<PathBuf>,
     registry: reqwest::Client,
     others: reqwest::Client,
-    /// Of the others.
+    /// The SSRF policy for servers other than the registry.
     reach: Reach,
     standing: Standing,
 }
 
 impl Client {
-    /// `name` is the registry's in image names, `host` the one in its URLs.
+    /// Creates a client. `name` is the registry as written in image references, and `host` is the
+    /// host in its URLs.
     pub(super) fn new(
         name: &str,
         host: &str,
@@ -97,20 +97,21 @@ impl Client {
             Standing::VouchedFor => own.clone(),
             Standing::Strange => Reach::from_afar(apart),
         };
-        // This node's certificate is for the registry alone.
+        // Present the client certificate only to the registry.
         let others = Trust { own: None, ..trust.clone() };
         let build = |builder: reqwest::ClientBuilder, reach: &Reach| {
-            // A proxy's loopback is not ours.
+            // Bypass proxies for loopback registries, because a proxy would connect to its own
+            // loopback.
             let builder = if is_loopback(name) { builder.no_proxy() } else { builder };
             builder
                 .dns_resolver(Arc::new(reach.clone()))
                 .build()
-                .expect("a client of fixed settings")
+                .expect("the HTTP client configuration is valid")
         };
         Ok(Self {
             name: name.into(),
             host: host.into(),
-            // A scheme without a usual port, which would be left out.
+            // Use a scheme without a default port, because the parser drops default ports.
             port: Url::parse(&format!("registry://{name}")).ok().and_then(|url| url.port()),
             put_at,
             registry: build(builder(trust)?, &own),
@@ -120,10 +121,10 @@ impl Client {
         })
     }
 
-    /// For a registry on this machine that has a socket and no address. It points nowhere else.
+    /// Creates a client for a local registry on a Unix socket. All requests go to that socket.
     pub(super) fn at_socket(name: &str, socket: &Path) -> Result<Self, RegistryError> {
         let client = builder(&Trust::default())?.unix_socket(socket).build();
-        let client = client.expect("a client of fixed settings");
+        let client = client.expect("the HTTP client configuration is valid");
         Ok(Self {
             name: name.into(),
             host: name.into(),
@@ -136,8 +137,8 @@ impl Client {
         })
     }
 
-    /// Asks once, and again wherever the answer points to. Answers that are no success are the
-    /// caller's.
+    /// Sends a request and follows redirects. Error statuses are returned to the caller as
+    /// responses.
     pub(super) async fn send(
         &self,
         url: &Url,
@@ -149,7 +150,7 @@ impl Client {
         for _ in 0..=REDIRECTS {
             let authorization = elsewhere.is_none().then_some(authorization);
             let response = self.send_once(&at, authorization, ask).await?;
-            // What is sent is for the server that it was sent to.
+            // Never resend a request body to a redirect target.
             let is_followed = is_redirect(&response) && ask.body.is_none();
             let location = response.headers().get(LOCATION).filter(|_| is_followed);
             let Some(location) = location else {
@@ -161,7 +162,7 @@ impl Client {
                 });
             };
             let next = location.to_str().ok().and_then(|text| at.join(text).ok());
-            let next = next.ok_or_else(|| self.astray(&at, "whose answer leads nowhere"))?;
+            let next = next.ok_or_else(|| self.astray(&at, "which sent an invalid redirect"))?;
             if at.scheme() == "https" && next.scheme() != "https" {
                 return Err(self.astray(&next, "which has no TLS"));
             }
@@ -170,10 +171,11 @@ impl Client {
             }
             at = next;
         }
-        Err(self.astray(&at, "which points on and on"))
+        Err(self.astray(&at, "which redirects too many times"))
     }
 
-    /// Another port of its host is another server, which may trust this node's certificate too.
+    /// Returns whether `url` has the registry's host and port. Another port is a different server,
+    /// which might also trust the client certificate.
     fn is_registry(&self, url: &Url) -> bool {
         let port = if self.port.is_some() { url.port_or_known_default() } else { url.port() };
         url.host_str() == Some(&self.host) && port == self.port
@@ -208,7 +210,7 @@ impl Client {
         tokio::pin!(sending);
         let mut sent = ask.sent();
         loop {
-            // Also for a head that comes byte by byte.
+            // This timeout also covers response headers that trickle in.
             match tokio::time::timeout(CONNECT + SILENCE, &mut sending).await {
                 Ok(Ok(answer)) => {
                     let peer = answer.remote_addr().filter(|_| !is_own);
@@ -216,15 +218,15 @@ impl Client {
                     return Ok(answer);
                 }
                 Ok(Err(error)) => return Err(self.failed(error)),
-                // The answer comes when all has gone.
+                // The upload is still making progress, so keep waiting.
                 Err(_) if ask.sent() >= sent + SLOWEST => sent = ask.sent(),
                 Err(_) => return Err(self.silent()),
             }
         }
     }
 
-    /// Sorts what the HTTP library met. Addresses stay out of it: those of storage are signed, and
-    /// whoever reads one can use it.
+    /// Classifies a transport error. The URL is removed because signed storage URLs are
+    /// credentials.
     fn failed(&self, error: reqwest::Error) -> RegistryError {
         RegistryError::transport(&self.name, self.put_at.clone(), &error.without_url())
     }
@@ -243,7 +245,7 @@ impl Client {
     }
 }
 
-/// For a client that follows no redirect by itself.
+/// Returns a client builder with automatic redirects disabled.
 pub(super) fn builder(trust: &Trust) -> Result<reqwest::ClientBuilder, RegistryError> {
     Ok(reqwest::Client::builder()
         .use_preconfigured_tls(tls::config(trust)?)
@@ -253,10 +255,10 @@ pub(super) fn builder(trust: &Trust) -> Result<reqwest::ClientBuilder, RegistryE
         .redirect(reqwest::redirect::Policy::none()))
 }
 
-/// A response whose body is still to come.
+/// A response whose body has not been read yet.
 pub(super) struct Answer {
     response: reqwest::Response,
-    /// Who gave it, if the server that was asked has pointed to another.
+    /// The origin that the request was redirected to, if it left the original origin.
     pub(super) elsewhere: Option<String>,
     pace: Pace,
     client: Client,
@@ -267,12 +269,12 @@ impl Answer {
         self.response.status()
     }
 
-    /// Who has answered in the end.
+    /// Returns the final URL after redirects.
     pub(super) fn url(&self) -> &Url {
         self.response.url()
     }
 
-    /// A header's values, as far as they are text.
+    /// Returns the values of a header, skipping values that are not ASCII.
     pub(super) fn headers(&self, name: HeaderName) -> impl Iterator<Item = &str> {
         self.response.headers().get_all(name).into_iter().filter_map(|value| value.to_str().ok())
     }
@@ -281,7 +283,7 @@ impl Answer {
         self.headers(name).next()
     }
 
-    /// The next piece of the body.
+    /// Reads the next chunk of the body.
     pub(super) async fn piece(&mut self) -> Result<Option<Bytes>, RegistryError> {
         let start = Instant::now();
         let piece = tokio::time::timeout(SILENCE, self.response.chunk()).await;
@@ -295,7 +297,7 @@ impl Answer {
     }
 }
 
-/// What has come, and how long was waited for it. Time that the reader takes does not count.
+/// Measures download throughput. Only time spent waiting for the server is counted.
 #[derive(Default)]
 struct Pace {
     waited: Duration,
@@ -316,11 +318,11 @@ impl Pace {
 }
 
 pub(super) fn is_redirect(response: &reqwest::Response) -> bool {
-    // The others ask for other methods or for nothing (RFC 9110, 15.4).
+    // Other 3xx statuses are not automatic redirects (RFC 9110, section 15.4).
     matches!(response.status().as_u16(), 301 | 302 | 303 | 307 | 308)
 }
 
-/// Scheme, host and port: all of a foreign URL that may be shown.
+/// Returns the scheme, host and port, the only parts of a third-party URL that are safe to display.
 pub(super) fn origin(url: &Url) -> String {
     url.origin().ascii_serialization()
 }
@@ -330,7 +332,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_that_drips_is_silent() {
+    fn trickling_server_times_out() {
         let second = Duration::from_secs(1);
         let mut pace = Pace::default();
         assert!((0..59).all(|_| pace.keeps_up(second, 1)));
@@ -339,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nodes_certificate_is_for_one_port() {
+    fn client_certificate_is_limited_to_registry_port() {
         for (name, own) in [("a.test", ""), ("a.test:443", ""), ("a.test:5443", ":5443")] {
             let client = Client::new(
                 name,
@@ -357,9 +359,9 @@ mod tests {
         }
     }
 
-    /// A registry that is far away, whose word is all that leads here.
+    /// A remote registry must not be able to direct requests to this host.
     #[tokio::test]
-    async fn a_distant_registry_does_not_point_to_this_machine() {
+    async fn remote_registry_cannot_redirect_to_localhost() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let port = listener.local_addr().unwrap().port();

@@ -1,4 +1,4 @@
-//! What an operator says about registries.
+//! Operator configuration for registries.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,37 +10,38 @@ use shoal_proto::spec::image_name::CLUSTER;
 use super::{Mirror, RegistryError};
 use crate::oci::signature_policy::Signers;
 
-/// How registries are reached.
+/// Configuration of the registry client.
 #[derive(Debug, Clone)]
 pub struct RegistryConfig {
-    /// By host and, if it isn't the usual one, port, as in image names: `registry.lan:5000`.
+    /// Per-registry settings, keyed by host and optional port as in image names, such as
+    /// `registry.lan:5000`.
     pub hosts: BTreeMap<String, HostConfig>,
-    /// A folder with a folder for each registry (`registry.lan:5000/ca.crt`), as Docker's
-    /// `/etc/docker/certs.d`. Every `*.crt` in it is trusted for that registry; `NAME.cert` and `NAME.key`
-    /// are this node's own certificate there.
+    /// A certificate directory with one subdirectory per registry, like Docker's
+    /// `/etc/docker/certs.d`. Each `*.crt` file is a trusted CA for that registry. `NAME.cert` and
+    /// `NAME.key` are the client certificate and key.
     pub certs_dir: Option<PathBuf>,
-    /// The socket of the cluster's own registry on this node, which images' names call `cluster`.
+    /// The local socket of the built-in registry, which image names refer to as `cluster`.
     pub socket: Option<PathBuf>,
-    /// Whose signatures images need.
+    /// The keys that images must be signed with.
     pub signers: Signers,
-    /// Layers that are downloaded at once.
+    /// Maximum number of concurrent layer downloads.
     pub max_downloads: usize,
 }
 
-/// How one registry is reached.
+/// Connection settings for one registry.
 #[derive(Debug, Clone, Default)]
 pub struct HostConfig {
-    /// Talk plain HTTP to it.
+    /// Whether to use plain HTTP instead of HTTPS.
     pub plain_http: bool,
-    /// Files of PEM certificates to trust besides the system's and those in `certs_dir`.
+    /// PEM files with CA certificates to trust in addition to the system roots and `certs_dir`.
     pub ca_files: Vec<PathBuf>,
-    /// What this node shows of itself, where the registry wants to see that.
+    /// The client certificate for mutual TLS.
     pub certificate: Option<ClientCertificate>,
-    /// Who is asked for its images first, in that order.
+    /// Mirrors to try in order before the registry.
     pub mirrors: Vec<Mirror>,
 }
 
-/// Files of PEM: a certificate, with those that lead to its authority, and its key.
+/// Paths of a PEM client certificate chain and its private key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct ClientCertificate {
@@ -48,7 +49,7 @@ pub struct ClientCertificate {
     pub key: PathBuf,
 }
 
-/// The files that a connection's TLS rests on.
+/// The CA and client certificate files for a connection.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Trust {
     pub(super) authorities: Vec<PathBuf>,
@@ -63,7 +64,7 @@ impl Trust {
 }
 
 impl Default for RegistryConfig {
-    /// No hosts, no folder, no signatures, three downloads at once as in Docker.
+    /// Returns an empty configuration with three concurrent downloads, as in Docker.
     fn default() -> Self {
         Self {
             hosts: BTreeMap::new(),
@@ -80,18 +81,18 @@ impl RegistryConfig {
         self.hosts.get(host).cloned().unwrap_or_default()
     }
 
-    /// Whether the operator has said something of it.
+    /// Returns whether `host` is configured as a registry or a mirror.
     pub(super) fn knows(&self, host: &str) -> bool {
         let mut mirrors = self.hosts.values().flat_map(|one| &one.mirrors);
         self.hosts.contains_key(host) || mirrors.any(|mirror| mirror.host() == host)
     }
 
-    /// Where a registry is reached that has no address.
+    /// Returns the Unix socket if `host` is the built-in registry.
     pub(super) fn socket(&self, host: &str) -> Option<&Path> {
         self.socket.as_deref().filter(|_| host == CLUSTER)
     }
 
-    /// The certificate files for a host, in a stable order. Reads a folder.
+    /// Collects the certificate files for `host` in a stable order. Reads `certs_dir`.
     pub(super) fn trust(&self, host: &str) -> Result<Trust, RegistryError> {
         let HostConfig { ca_files, certificate, .. } = self.host(host);
         let mut trust = Trust { authorities: ca_files, own: certificate };
@@ -111,12 +112,13 @@ impl RegistryConfig {
         Ok(trust)
     }
 
-    /// Where a certificate for a host belongs, for messages.
+    /// Returns the path at which to install a CA certificate for `host`, for use in messages.
     pub(super) fn ca_place(&self, host: &str) -> Option<PathBuf> {
         Some(self.certs_folder(host)?.join("ca.crt"))
     }
 
-    /// Hosts come from checked image names and hold no slash.
+    /// Returns the certificate directory for `host`. Hosts come from validated references and
+    /// contain no slash.
     fn certs_folder(&self, host: &str) -> Option<PathBuf> {
         Some(self.certs_dir.as_ref()?.join(host))
     }
@@ -139,12 +141,12 @@ fn files_in(folder: &Path, kind: &str) -> std::io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// The address that requests for a registry's name go to: Docker Hub's differs from its name.
+/// Returns the API host for a registry name. They differ only for Docker Hub.
 pub(super) fn address(host: &str) -> &str {
     if host == "docker.io" { "registry-1.docker.io" } else { host }
 }
 
-/// Is the host this machine itself? Such registries may talk plain HTTP, as in Docker.
+/// Returns whether `host` is a loopback address. Such registries may use plain HTTP, as in Docker.
 pub(super) fn is_loopback(host: &str) -> bool {
     let name = match host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((address, _)) => address,

@@ -1,15 +1,16 @@
-//! Whom to be at registries.
+//! Registry credentials.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// What a registry is shown.
+/// Credentials for one registry.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[allow(missing_docs)]
 pub enum Credentials {
-    /// A user's name and password.
+    /// A username and password.
     Password { username: String, password: String },
-    /// What the registry's token service has given out for them (distribution, docs/spec/auth/oauth.md).
+    /// An OAuth refresh token issued by the registry's token service (distribution,
+    /// docs/spec/auth/oauth.md).
     IdentityToken(String),
 }
 
@@ -22,12 +23,12 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// Credentials by the registry that they are for, called as in image names. Each goes to that registry,
-/// to the token service that it names, and to nobody else.
+/// Credentials keyed by registry name. Each is sent only to its registry and to that registry's
+/// token service.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Logins {
     by_registry: BTreeMap<String, Credentials>,
-    /// The registries that are asked may be of a stranger's choice.
+    /// Whether the image names may come from untrusted input.
     pub(super) is_for_strangers: bool,
 }
 
@@ -36,13 +37,14 @@ impl Logins {
         self.by_registry.get(registry)
     }
 
-    /// The same for names that anybody may have chosen, as a Dockerfile's and its base images'.
+    /// Returns a copy for use with untrusted image names, such as names in a Dockerfile or its base
+    /// images.
     pub(crate) fn for_strangers(&self) -> Self {
         Self { is_for_strangers: true, ..self.clone() }
     }
 }
 
-/// Of several for one registry the first counts.
+/// If a registry appears more than once, the first entry wins.
 impl FromIterator<(String, Credentials)> for Logins {
     fn from_iter<T: IntoIterator<Item = (String, Credentials)>>(logins: T) -> Self {
         let mut all = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! What can go wrong between a node and a registry, told apart by what to do about it.
+//! Registry errors, classified by the remedy they need.
 
 use std::error::Error;
 use std::io;
@@ -13,13 +13,13 @@ use crate::oci::reference::Reference;
 use shoal_files::truncate::excerpt;
 use shoal_proto::spec::image_name::CLUSTER;
 
-/// Why a registry did not give what was asked for.
+/// An error from a registry request.
 #[derive(Debug, Clone, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum RegistryError {
     #[error("image {reference} is not in the registry {host}; check its name and tag")]
     NotFound { reference: Reference, host: String },
-    #[error("registry {host} has lost the blob {digest} of {repository}; push the image again")]
+    #[error("registry {host} is missing blob {digest} of {repository}; push the image again")]
     BlobNotFound { host: String, repository: String, digest: Digest },
     #[error(
         "registry {host} denies access to {repository}{}; {}",
@@ -29,13 +29,14 @@ pub enum RegistryError {
     #[error("registry {host} refused the user name and password; log in again: {}", logins(.host))]
     BadCredentials { host: String },
     #[error(
-        "{away}; its mirror {mirror} denies access, and takes the login of \"ctl login --cluster {mirror}\""
+        "{away}; its mirror {mirror} denies access; log in with \"ctl login --cluster {mirror}\""
     )]
     MirrorDenied { away: Box<RegistryError>, mirror: String },
-    #[error("registry {host} refuses connections; is it running and is its port right?")]
+    #[error("registry {host} refuses connections; check that it is running and that the port is \
+         correct")]
     Refused { host: String },
     #[error(
-        "the name of registry {host} can't be resolved: {reason}; check the name and this host's DNS"
+        "cannot resolve registry {host}: {reason}; check the name and this host's DNS"
     )]
     Name { host: String, reason: String },
     #[error(
@@ -43,7 +44,7 @@ pub enum RegistryError {
     )]
     Unreachable { host: String, reason: String },
     #[error(
-        "registry {host} does not answer within {seconds} s; check the network and firewalls between"
+        "registry {host} did not respond within {seconds} s; check the network and firewalls"
     )]
     Timeout { host: String, seconds: u64 },
     #[error("the certificate of registry {host} is signed by an authority that this host does not trust{}", place(.put_at))]
@@ -51,13 +52,13 @@ pub enum RegistryError {
     #[error("the certificate of registry {host} is not valid: {reason}")]
     Certificate { host: String, reason: String },
     #[error(
-        "registry {host} talks plain HTTP; give it TLS, or allow that in this node's /etc/shoal/agent.toml, \
-         below [registries.\"{host}\"], with http = true, and restart the agent"
+        "registry {host} uses plain HTTP; enable TLS on it, or set http = true under \
+         [registries.\"{host}\"] in this node's /etc/shoal/agent.toml and restart the agent"
     )]
     PlainHttp { host: String },
     #[error("the connection to registry {host} broke: {reason}")]
     Broken { host: String, reason: String },
-    #[error("registry {host} answers {status} to {what}{}{}", detail(.reason), pause(.retry_after))]
+    #[error("registry {host} returned HTTP {status} for {what}{}{}", detail(.reason), pause(.retry_after))]
     Status {
         host: String,
         what: String,
@@ -65,21 +66,22 @@ pub enum RegistryError {
         reason: String,
         retry_after: Option<Duration>,
     },
-    #[error("registry {host} sends {what} longer than the {limit} bytes allowed")]
+    #[error("registry {host} sent {what} longer than the {limit} bytes allowed")]
     TooLong { host: String, what: String, limit: u64 },
     #[error(
-        "registry {host} serves {what} that does not match its digest: want {want}, got {got}; it or something on the way to it serves damaged data"
+        "registry {host} sent {what} that does not match its digest: expected {want}, got {got}; \
+         the registry or a proxy is serving damaged data"
     )]
     Digest { host: String, what: String, want: Digest, got: Digest },
     #[error(
-        "registry {host} asks for authentication in a way that is not understood: {challenge:?}"
+        "registry {host} sent an unsupported authentication challenge: {challenge:?}"
     )]
     Challenge { host: String, challenge: String },
-    #[error("the token server {realm} of registry {host} gives no token: {reason}")]
+    #[error("cannot get a token for registry {host} from token server {realm}: {reason}")]
     Token { host: String, realm: String, reason: String },
-    #[error("registry {host} points to {to}, {reason}")]
+    #[error("refusing to follow registry {host} to {to}, {reason}")]
     Astray { host: String, to: String, reason: &'static str },
-    #[error("the certificates in {path} can't be used: {reason}")]
+    #[error("cannot load the certificates in {path}: {reason}")]
     CaFile { path: PathBuf, reason: String },
 }
 
@@ -87,18 +89,19 @@ fn detail(reason: &str) -> String {
     if reason.is_empty() { String::new() } else { format!(" ({reason})") }
 }
 
-/// Each node may pull from the cluster's own registry, and managers alone may push without a login.
+/// Returns the remedy for denied access. Any node may pull from the built-in registry, but only
+/// managers may push without credentials.
 fn way_in(host: &str) -> String {
     match host {
-        CLUSTER => "a worker can't push there: push from a manager".to_owned(),
-        _ => format!("it does not exist there, or needs a login: {}", logins(host)),
+        CLUSTER => "workers cannot push to this registry; push from a manager".to_owned(),
+        _ => format!("the repository does not exist or needs a login: {}", logins(host)),
     }
 }
 
 fn pause(after: &Option<Duration>) -> String {
     match after {
         Some(after) if !after.is_zero() => {
-            format!("; it asks to be left alone for {} s", after.as_secs().max(1))
+            format!("; retry after {} s", after.as_secs().max(1))
         }
         _ => String::new(),
     }
@@ -110,16 +113,17 @@ fn logins(host: &str) -> String {
 
 fn place(put_at: &Option<PathBuf>) -> String {
     match put_at {
-        Some(path) => format!("; put the authority's certificate at {}", path.display()),
-        None => "; name the authority's certificate in this node's configuration".to_owned(),
+        Some(path) => format!("; install the CA certificate at {}", path.display()),
+        None => "; add the CA certificate to this node's configuration".to_owned(),
     }
 }
 
 impl RegistryError {
-    /// Why a registry may not point to what is near this node.
-    pub(super) const NEAR: &'static str = "which is this machine, on its own link or a container: only a registry that is there too may do that, and in a build only one with a login or settings";
+    /// The reason given when the SSRF policy blocks a redirect or token server.
+    pub(super) const NEAR: &'static str = "which is this machine, a link-local address or a container; only a local registry may \
+         refer to such addresses, and in a build it must also have credentials or be configured";
 
-    /// Sorts what the HTTP client met.
+    /// Classifies an HTTP client error.
     pub(super) fn transport(host: &str, put_at: Option<PathBuf>, error: &reqwest::Error) -> Self {
         let host = host.to_owned();
         for cause in causes(error) {
@@ -137,7 +141,7 @@ impl RegistryError {
                 }
                 _ => {}
             }
-            // hyper-util keeps its kinds to itself; its words are stable.
+            // hyper-util does not expose its error kinds, but this message is stable.
             let text = cause.to_string();
             if let Some(reason) = text.strip_prefix("failed to lookup address information: ") {
                 return Self::Name { host, reason: reason.to_lowercase() };
@@ -150,7 +154,8 @@ impl RegistryError {
         Self::Broken { host, reason: causes(error).last().map(reason).unwrap_or_default() }
     }
 
-    /// A name that fits the rules for images and not those for hosts, such as `1.2.3.999`.
+    /// Creates the error for a name that is valid in an image reference but not as a host, such as
+    /// `1.2.3.999`.
     pub(super) fn address(host: &str, error: impl ToString) -> Self {
         Self::Name { host: host.to_owned(), reason: error.to_string() }
     }
@@ -172,7 +177,7 @@ impl RegistryError {
         }
     }
 
-    /// Could the next attempt go better?
+    /// Returns whether a retry could succeed.
     pub(crate) const fn is_transient(&self) -> bool {
         match self {
             Self::Timeout { .. }
@@ -184,23 +189,24 @@ impl RegistryError {
         }
     }
 
-    /// Was more sent at once than it takes?
+    /// Returns whether the request body was too large (HTTP 413).
     pub(super) const fn is_too_large(&self) -> bool {
         matches!(self, Self::Status { status: 413, .. })
     }
 
-    /// Is the registry away, or does it have a bad moment? Then it has said nothing about the image.
+    /// Returns whether the registry is unreachable or failing temporarily, so that the error says
+    /// nothing about the image.
     pub(crate) const fn is_away(&self) -> bool {
         self.is_transient() || matches!(self, Self::Name { .. } | Self::MirrorDenied { .. })
     }
 
-    /// Was no connection made at all? For a first request that is an answer; within a transfer it
-    /// is a bad moment.
+    /// Returns whether no connection could be made. This is final for a first request but is
+    /// retried during a transfer.
     pub(super) const fn is_absence(&self) -> bool {
         matches!(self, Self::Refused { .. } | Self::Unreachable { .. })
     }
 
-    /// How long the registry asked to be left alone.
+    /// Returns the delay that the registry requested with `Retry-After`.
     pub(crate) const fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::Status { retry_after, .. } => *retry_after,
@@ -208,30 +214,31 @@ impl RegistryError {
         }
     }
 
-    /// Could it be that the port talks plain HTTP? Some servers say so, others hang up.
+    /// Returns whether the TLS handshake may have failed. A plain HTTP server either responds in
+    /// plain text or closes the connection.
     pub(super) const fn is_about_tls(&self) -> bool {
         matches!(self, Self::PlainHttp { .. } | Self::Broken { .. }) || self.is_about_certificate()
     }
 
-    /// Was there a certificate, and is it at fault?
+    /// Returns whether the server's certificate was rejected.
     pub(super) const fn is_about_certificate(&self) -> bool {
         matches!(self, Self::UnknownAuthority { .. } | Self::Certificate { .. })
     }
 }
 
-/// Statuses that say nothing about the request itself.
+/// Returns whether an HTTP status indicates a temporary failure.
 pub(super) const fn is_bad_moment(status: u16) -> bool {
     matches!(status, 408 | 429 | 500 | 502..=504)
 }
 
-/// An error's words without the number that follows the operating system's.
+/// Returns the lower-case error message without its `(os error N)` suffix.
 fn reason(error: &(dyn Error + 'static)) -> String {
     let text = error.to_string();
     text.split(" (os error").next().unwrap_or_default().to_lowercase()
 }
 
-/// An error and its causes, outermost first. An `io::Error` hides the error that it wraps from
-/// `source`, so it is opened.
+/// Iterates over an error and its causes, outermost first. Unwraps `io::Error`, whose `source`
+/// skips the wrapped error.
 fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
     std::iter::successors(Some(error), |cause: &&'a (dyn Error + 'static)| {
         let cause: &'a (dyn Error + 'static) = *cause;
@@ -248,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_refused_hears_what_to_do() {
+    fn errors_include_remedy() {
         let denied = |host: &str| {
             let (host, repository) = (host.to_owned(), "app".to_owned());
             RegistryError::Denied { host, repository, reason: String::new() }.to_string()
@@ -262,6 +269,6 @@ mod tests {
             reason: String::new(),
             retry_after: Some(Duration::from_secs(3600)),
         };
-        assert!(busy.to_string().ends_with("left alone for 3600 s"), "{busy}");
+        assert!(busy.to_string().ends_with("retry after 3600 s"), "{busy}");
     }
 }

@@ -1,4 +1,4 @@
-//! A session's authentication: what a registry asks for, and getting it.
+//! Authenticates a session in response to a registry's challenge.
 
 use reqwest::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
 use reqwest::{Method, StatusCode, Url};
@@ -12,7 +12,7 @@ use super::{RegistryError, Session};
 use shoal_files::truncate::excerpt;
 
 impl Session {
-    /// What the registry asks for. Only its own answers count.
+    /// Parses the challenge in a response, which must come from the registry itself.
     pub(super) fn challenge(&self, answer: &Answer) -> Result<Challenge, RegistryError> {
         let texts: Vec<&str> = answer.headers(WWW_AUTHENTICATE).collect();
         challenge(texts.iter().copied()).ok_or_else(|| RegistryError::Challenge {
@@ -29,7 +29,7 @@ impl Session {
                     let (username, password) = (username.clone(), password.clone());
                     Authorization::Basic { username, password }
                 }
-                // It is for a token service, and there is none.
+                // An identity token cannot be used with Basic authentication.
                 (Some(Credentials::IdentityToken(_)), _) => return Err(self.bad_credentials()),
                 (None, _) => return Err(self.denied(String::new())),
             },
@@ -52,11 +52,11 @@ impl Session {
             realm: excerpt(realm),
             reason: reason.to_owned(),
         };
-        let mut url = Url::parse(realm).map_err(|_| failed(realm, "it is no address"))?;
-        // The rest of the address may hold secrets.
+        let mut url = Url::parse(realm).map_err(|_| failed(realm, "invalid URL"))?;
+        // Show only the origin, because the rest of the URL may contain secrets.
         let shown = origin(&url);
         let failed = |reason: &str| failed(&shown, reason);
-        // Credentials that TLS has protected so far stay protected, or on this machine.
+        // Never send the credentials of an HTTPS registry over plain HTTP, except on loopback.
         let is_local = is_loopback(&self.host) && url.host_str().is_some_and(is_loopback);
         if url.scheme() != "https" && self.base.scheme() == "https" && !is_local {
             return Err(failed("it has no TLS"));
@@ -80,29 +80,29 @@ impl Session {
         };
         match answer.status() {
             StatusCode::OK => {}
-            // A token that is not good is a bad request (RFC 6749, 5.2).
+            // An invalid refresh token yields 400 Bad Request (RFC 6749, section 5.2).
             StatusCode::UNAUTHORIZED | StatusCode::BAD_REQUEST if self.credentials.is_some() => {
                 return Err(self.bad_credentials());
             }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                 return Err(self.denied(self.reason(answer).await));
             }
-            status => return Err(failed(&format!("it answers {}", status.as_u16()))),
+            status => return Err(failed(&format!("HTTP status {}", status.as_u16()))),
         }
         let bytes = self.body(answer, "a token", MAX_ANSWER).await?;
-        // What the answer holds instead may be a secret as well, so it is not shown.
+        // Do not quote the response, because it may contain secrets.
         let token = serde_json::from_slice(&bytes).ok().and_then(TokenAnswer::into_token);
-        token.ok_or_else(|| failed("its answer holds none"))
+        token.ok_or_else(|| failed("the response contains no token"))
     }
 
-    /// Asks for a token as who has been given an identity token (OAuth 2, RFC 6749, 6).
+    /// Exchanges an identity token for an access token (OAuth 2, RFC 6749, section 6).
     async fn exchange(
         &self,
         url: &Url,
         token: &str,
         wanted: impl Iterator<Item = (&'static str, String)>,
     ) -> Result<Answer, RegistryError> {
-        let mut form = Url::parse("form:").expect("it is one");
+        let mut form = Url::parse("form:").expect("the URL is valid");
         form.query_pairs_mut()
             .extend_pairs([("grant_type", "refresh_token"), ("client_id", "shoal")])
             .append_pair("refresh_token", token)
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn credentials_that_tls_protects_go_to_no_service_without_it() {
+    async fn rejects_plain_http_and_local_token_servers() {
         let session = Session {
             host: "192.0.2.1".to_owned(),
             repository: "app".to_owned(),
@@ -149,7 +149,7 @@ mod tests {
             ("http://127.0.0.1:1/token?key=SECRET", "it has no TLS"),
             ("http://192.0.2.2/token?key=SECRET", "it has no TLS"),
             ("https://127.0.0.1:1/token?key=SECRET", "this machine"),
-            ("https://169.254.169.254/token?key=SECRET", "its own link"),
+            ("https://169.254.169.254/token?key=SECRET", "link-local"),
         ] {
             let challenge =
                 Challenge::Bearer { realm: realm.to_owned(), service: None, scope: None };

@@ -1,4 +1,4 @@
-//! Small things that are fetched whole and checked: manifests, indexes, configurations.
+//! Fetches and verifies manifests, indexes and configs.
 
 use bytes::{Bytes, BytesMut};
 use reqwest::header::{ACCEPT, CONTENT_TYPE, HeaderName};
@@ -10,10 +10,10 @@ use crate::oci::digest::{Digest, Hasher};
 use crate::oci::manifest::{self, MAX_DOCUMENT};
 use crate::oci::reference::Reference;
 
-/// What a manifest's bytes have (distribution-spec, "Pulling manifests").
+/// The response header that carries a manifest's digest (distribution-spec, "Pulling manifests").
 const DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
 
-/// A manifest or an index as it came, and the digest of its bytes.
+/// A raw manifest or index with its computed digest.
 pub(crate) struct Fetched {
     pub(crate) digest: Digest,
     pub(crate) content_type: Option<String>,
@@ -30,7 +30,7 @@ impl Session {
         again(|| self.document_once(reference, version)).await
     }
 
-    /// The digest of what a tag means. What it stands for is checked when it is fetched.
+    /// Resolves a tag to a digest. The content is verified later, when it is fetched.
     pub(crate) async fn digest(
         &self,
         reference: &Reference,
@@ -42,13 +42,14 @@ impl Session {
         let told = answer.header(DIGEST).and_then(|text| text.parse().ok());
         match (answer.status(), told) {
             (StatusCode::OK, Some(digest)) => Ok(digest),
-            // A registry may leave the header out, and some know no HEAD: the manifest tells.
+            // Some registries omit the header or do not support HEAD, so fall back to fetching the
+            // manifest.
             _ => Ok(self.document(reference, Ok(tag)).await?.digest),
         }
     }
 
-    /// The index of what refers to a manifest, such as its signatures (distribution-spec 1.1, "Listing Referrers");
-    /// none when the registry does not know of such.
+    /// Fetches the index of a manifest's referrers, such as signatures (distribution-spec 1.1,
+    /// "Listing Referrers"). Returns `None` if the registry does not provide one.
     pub(crate) async fn referrers(&self, digest: &Digest) -> Result<Option<Bytes>, RegistryError> {
         let answer = self.request(&format!("referrers/{digest}"), &Ask::default()).await?;
         match answer.status() {
@@ -59,7 +60,7 @@ impl Session {
         }
     }
 
-    /// Fetches a small blob whole, and checks it.
+    /// Downloads a small blob into memory and verifies its digest.
     pub(crate) async fn small_blob(
         &self,
         digest: &Digest,
@@ -130,7 +131,7 @@ impl Session {
         }
     }
 
-    /// An answer's body, but not more than `limit` bytes of it.
+    /// Reads a response body, failing if it exceeds `limit` bytes.
     pub(super) async fn body(
         &self,
         mut answer: Answer,
@@ -158,8 +159,8 @@ impl Session {
     }
 }
 
-/// Begins again when a connection breaks in the middle of an answer. Requests that are not
-/// answered at all have been repeated already.
+/// Retries `attempt` if the connection breaks during a response. Requests that get no response are
+/// already retried at a lower level.
 async fn again<T, F: Future<Output = Result<T, RegistryError>>>(
     attempt: impl Fn() -> F,
 ) -> Result<T, RegistryError> {

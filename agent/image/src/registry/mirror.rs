@@ -1,30 +1,30 @@
-//! Mirrors of registries.
+//! Registry mirrors.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::oci::reference::Reference;
 
-/// A place that has what a registry has: `mirror.lan:5000`, or with repositories below a name of its own
-/// `mirror.lan/hub`.
+/// A registry mirror, such as `mirror.lan:5000`, or `mirror.lan/hub` with a repository prefix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mirror {
     host: String,
-    /// Empty: repositories are called as at the registry.
+    /// The repository prefix. If empty, repositories have the same names as upstream.
     prefix: String,
-    /// What a tag means it says as well, and not only what a digest is of.
+    /// Whether the mirror is used to resolve tags as well as to fetch by digest.
     knows_tags: bool,
 }
 
-/// Not a mirror.
+/// An error returned when parsing an invalid mirror address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "mirror {0:?} is not HOST[:PORT][/NAME]; without a scheme: whether it has TLS, its own settings say"
+    "invalid mirror {0:?}: expected HOST[:PORT][/NAME] without a scheme; configure TLS in the \
+     mirror's own registry settings"
 )]
 pub struct MirrorError(String);
 
 impl Mirror {
-    /// The same for one that is not asked what a tag means: it may go by what that was.
+    /// Disables tag resolution on this mirror, whose tags may be stale.
     #[must_use]
     pub fn without_tags(self) -> Self {
         Self { knows_tags: false, ..self }
@@ -38,7 +38,7 @@ impl Mirror {
         &self.host
     }
 
-    /// What a repository is called there.
+    /// Returns the name of a repository on this mirror.
     pub(super) fn repository(&self, name: &str) -> String {
         if self.prefix.is_empty() { name.to_owned() } else { format!("{}/{name}", self.prefix) }
     }
@@ -51,7 +51,7 @@ impl FromStr for Mirror {
         let wrong = || MirrorError(text.to_owned());
         let (host, prefix) = text.split_once('/').unwrap_or((text, ""));
         let name = if prefix.is_empty() { "image" } else { prefix };
-        // Both have the form that they have in images' names.
+        // Validate the host and prefix by parsing them as an image reference.
         let reference: Reference = format!("{host}/{name}").parse().map_err(|_| wrong())?;
         let is_plain = reference.tag() == Some("latest") && !name.contains([':', '@']);
         match reference.registry() == host && is_plain && !text.ends_with('/') {
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mirror_may_have_repositories_below_a_name() {
+    fn parses_mirror_with_optional_prefix() {
         for (text, repository) in [
             ("mirror.lan:5000", "library/app"),
             ("localhost", "library/app"),

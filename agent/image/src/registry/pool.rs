@@ -1,4 +1,4 @@
-//! All registries: how each is reached, and the connections to them.
+//! Creates registry sessions and caches their HTTP clients.
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
@@ -16,26 +16,25 @@ use super::{Mirror, RegistryError, Session};
 use crate::oci::reference::Reference;
 use crate::oci::signature_policy::{self, PublicKey};
 
-/// Registries whose connections are kept for the next pull. Each has a list of authorities of its
-/// own, half a megabyte, and anybody who pulls may make names up.
+/// Maximum number of cached clients. Each holds about 500 KB of CA certificates, and callers can
+/// use arbitrary registry names.
 const MAX_CLIENTS: usize = 32;
 
-/// How long a mirror that is away is not asked.
+/// How long an unavailable mirror is skipped.
 const LEFT_ALONE: Duration = Duration::from_secs(60);
 
-/// Hands out sessions.
+/// A factory for registry sessions.
 pub(crate) struct Registries {
     config: RegistryConfig,
-    /// By host.
+    /// Cached clients by host and trust level.
     clients: Mutex<HashMap<(String, Standing), (Files, Client)>>,
-    /// When mirrors were found to be away.
+    /// The time of each mirror's last failure.
     failed: Mutex<HashMap<String, Instant>>,
-    /// Known once the node has its network.
+    /// The predicate for isolated container addresses, set once networking is up.
     pub(crate) apart: Arc<OnceLock<Apart>>,
 }
 
-/// The files that a client has its authorities and its own certificate from, as they were then. When one
-/// has changed, a new client is made.
+/// The mtimes and sizes of a client's certificate files. The client is recreated when they change.
 type Files = Vec<(PathBuf, Option<(SystemTime, u64)>)>;
 
 impl Registries {
@@ -43,12 +42,12 @@ impl Registries {
         Self { config, clients: Mutex::default(), failed: Mutex::default(), apart: Arc::default() }
     }
 
-    /// The keys one of which has to have signed an image; none when it needs no signature.
+    /// Returns the keys of which one must have signed `image`. Empty if no signature is required.
     pub(crate) fn signers(&self, image: &Reference) -> &[PublicKey] {
         signature_policy::keys(&self.config.signers, image)
     }
 
-    /// The mirrors of a registry that have not failed lately.
+    /// Returns the mirrors of `registry` that have not failed recently.
     pub(super) fn mirrors(&self, registry: &str) -> Vec<Mirror> {
         let mut mirrors = self.config.host(registry).mirrors;
         let failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
@@ -57,7 +56,7 @@ impl Registries {
         mirrors
     }
 
-    /// A mirror that is away is not asked again at once.
+    /// Records that a mirror is unavailable, so that it is skipped for a while.
     pub(super) fn note_failure(&self, mirror: &str, error: &RegistryError) {
         if error.is_away() {
             let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
@@ -65,7 +64,8 @@ impl Registries {
         }
     }
 
-    /// Reaches a repository to push an image, parts of which may be in other repositories.
+    /// Opens a session with push access, and with pull access to `others` for cross-repository
+    /// mounts.
     pub(crate) async fn session_to_push(
         &self,
         reference: &Reference,
@@ -78,7 +78,7 @@ impl Registries {
         self.reach(reference.registry(), reference.repository(), scopes, logins, true).await
     }
 
-    /// Whether a registry takes the credentials.
+    /// Verifies that a registry accepts `credentials`.
     pub(crate) async fn check_login(
         &self,
         registry: &str,
@@ -88,10 +88,11 @@ impl Registries {
         self.reach(registry, "", Vec::new(), &logins, true).await?.check_login().await
     }
 
-    /// Reaches a registry and finds out how to talk to it. `is_patient`: also when it has a bad moment.
+    /// Connects to a registry and authenticates. Transient failures are retried if `is_patient` is
+    /// set.
     ///
-    /// A registry on this machine for which no authority is named may talk plain HTTP, as in
-    /// Docker: TLS is tried first.
+    /// As in Docker, a loopback registry without a configured CA falls back to plain HTTP if TLS
+    /// fails.
     pub(super) async fn reach(
         &self,
         host: &str,
@@ -133,8 +134,8 @@ impl Registries {
             match session.greet(*scheme == "http", is_last && is_patient).await {
                 Ok(()) => return Ok(session),
                 Err(error) if !is_last && error.is_about_tls() => over_tls = Some(error),
-                // Both failed. What is wrong with a certificate says more than the fact that a
-                // port for TLS does not talk plain HTTP.
+                // If both schemes failed, a certificate error is more useful than the plain HTTP
+                // error.
                 Err(error) => {
                     let certificate = over_tls.filter(RegistryError::is_about_certificate);
                     return Err(certificate.unwrap_or(error));

@@ -1,5 +1,5 @@
-//! Asks the kernel where packets to an address go (rtnetlink(7), `RTM_GETROUTE`). The node's own addresses are not only
-//! its devices': a `local` route makes a whole range its own.
+//! Queries the kernel's route to an address (rtnetlink(7), `RTM_GETROUTE`). Listing interface
+//! addresses is not enough, because a `local` route can assign a whole range to the node.
 
 use std::io;
 use std::net::IpAddr;
@@ -14,19 +14,19 @@ const NLM_F_REQUEST: u16 = 1;
 const RTA_DST: u16 = 1;
 const RTN_LOCAL: u8 = 2;
 const RTN_ANYCAST: u8 = 4;
-/// Bytes of `struct nlmsghdr`, `struct rtmsg` and `struct rtattr`.
+/// Sizes in bytes of `struct nlmsghdr`, `struct rtmsg` and `struct rtattr`.
 const HEADER: usize = 16;
 const ROUTE: usize = 12;
 const ATTRIBUTE: usize = 4;
-/// Where an answer has `nlmsg_type` and `rtm_type`.
+/// Offsets of `nlmsg_type` and `rtm_type` in a response.
 const MESSAGE_TYPE: std::ops::Range<usize> = 4..6;
 const ROUTE_TYPE: usize = HEADER + 7;
 
-/// Whether the node itself takes what it sends to the address.
+/// Returns whether packets to `address` are delivered locally.
 pub(super) fn is_local(address: IpAddr) -> io::Result<bool> {
     let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
     send(&socket, &question(address.to_canonical()), SendFlags::empty())?;
-    // The kernel has answered when the question is sent; with an error where there is no route.
+    // The kernel responds synchronously, with an error message if there is no route.
     let mut answer = [0; HEADER + ROUTE];
     recv(&socket, &mut answer, RecvFlags::DONTWAIT)?;
     let is_route = answer[MESSAGE_TYPE] == RTM_NEWROUTE.to_ne_bytes();
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_local_by_its_route_though_no_device_has_it() {
+    fn local_route_makes_unassigned_address_local() {
         let addresses = ["127.9.9.9", "::ffff:127.9.9.9", "203.0.113.77", "2001:db8::77"];
         let found = addresses.map(|text| is_local(text.parse().unwrap()).unwrap());
         assert_eq!(found, [true, true, false, false]);

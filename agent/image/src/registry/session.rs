@@ -1,4 +1,4 @@
-//! One repository of one registry.
+//! A session with one repository of one registry.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,25 +14,26 @@ use super::error::is_bad_moment;
 use super::{Backoff, RegistryError};
 use shoal_files::truncate::excerpt;
 
-/// Longest error or token that is read.
+/// Maximum size in bytes of an error or token response.
 pub(super) const MAX_ANSWER: u64 = 64 << 10;
 
-/// A repository, reached.
+/// An authenticated connection to a repository.
 pub(crate) struct Session {
     pub(super) host: String,
     pub(super) repository: String,
-    /// `https://host/v2/`
+    /// The API root, such as `https://host/v2/`.
     pub(super) base: Url,
     pub(super) client: Client,
     pub(super) credentials: Option<Credentials>,
-    /// What tokens are asked for, unless the registry says so itself (distribution, docs/spec/auth/scope.md).
+    /// The token scopes to request if the challenge specifies none (distribution,
+    /// docs/spec/auth/scope.md).
     pub(super) scopes: Vec<String>,
     pub(super) authorization: Mutex<Authorization>,
 }
 
 impl Session {
-    /// Asks for the API's root, which says whether to authenticate (distribution-spec,
-    /// "Determining Support").
+    /// Requests the API root and authenticates if challenged (distribution-spec, "Determining
+    /// Support").
     pub(super) async fn greet(&self, plain: bool, patient: bool) -> Result<(), RegistryError> {
         let nobody = Authorization::None;
         let answer = match patient {
@@ -40,19 +41,19 @@ impl Session {
             false => self.client.send(&self.base, &nobody, &Ask::default()).await?,
         };
         match answer.status() {
-            // Who a registry points to may not ask for a login. The first real request says so.
+            // Ignore challenges from redirect targets. The first real request reports them.
             StatusCode::UNAUTHORIZED if answer.elsewhere.is_none() => {
                 let challenge = self.challenge(&answer)?;
                 self.authenticate(challenge).await
             }
-            // What a TLS server answers to plain HTTP.
-            StatusCode::BAD_REQUEST if plain => Err(self.status(answer, "a greeting").await),
-            // Some registries have no root. The first real request will tell.
+            // A TLS server responds to plain HTTP with 400.
+            StatusCode::BAD_REQUEST if plain => Err(self.status(answer, "the API version check").await),
+            // Some registries do not serve the API root, so defer errors to the first real request.
             _ => Ok(()),
         }
     }
 
-    /// Asks for the API's root as whom the greeting has made us.
+    /// Verifies the session's credentials by requesting the API root.
     pub(super) async fn check_login(&self) -> Result<(), RegistryError> {
         let ask = Ask::default();
         let answer = self.patiently(&self.base, || self.authorization(), &ask).await?;
@@ -63,16 +64,16 @@ impl Session {
         }
     }
 
-    /// One request in the repository, authenticated; repeated when the network or the server has a
-    /// bad moment. Other answers than success are for the caller.
+    /// Sends an authenticated request within the repository, retrying transient failures. Other
+    /// error statuses are returned as responses.
     pub(super) async fn request(&self, path: &str, ask: &Ask<'_>) -> Result<Answer, RegistryError> {
         let url = self.base.join(&format!("{}/{path}", self.repository));
         let url = url.map_err(|error| RegistryError::address(&self.host, error))?;
         self.authenticated(|| self.patiently(&url, || self.authorization(), ask)).await
     }
 
-    /// The same at a place that the registry has named, once: what was sent may have come through in part.
-    /// Only the registry itself is told who asks.
+    /// Sends a request to a URL supplied by the registry. It is not retried, because part of the
+    /// body may have been received. Credentials are sent only to the registry's origin.
     pub(super) async fn request_at(
         &self,
         url: &Url,
@@ -96,7 +97,7 @@ impl Session {
     ) -> Result<Answer, RegistryError> {
         let mut answer = send().await?;
         if answer.status() == StatusCode::UNAUTHORIZED && answer.elsewhere.is_none() {
-            // The token has run out, or this repository wants another one.
+            // The token has expired or lacks the required scope.
             let challenge = self.challenge(&answer)?;
             self.authenticate(challenge).await?;
             answer = send().await?;
@@ -105,7 +106,7 @@ impl Session {
             Some(to) if answer.status() == StatusCode::UNAUTHORIZED => Err(RegistryError::Astray {
                 host: self.host.clone(),
                 to: to.clone(),
-                reason: "which asks for a login: credentials are for the registry alone",
+                reason: "which asks for a login; credentials are sent only to the registry itself",
             }),
             _ => Ok(answer),
         }
@@ -130,11 +131,11 @@ impl Session {
             if hopeless || !backoff.wait(error.retry_after()).await {
                 return Err(error);
             }
-            tracing::debug!(registry = self.host, %error, "asking a registry again");
+            tracing::debug!(registry = self.host, %error, "retrying registry request");
         }
     }
 
-    /// The error that an answer which is no success stands for.
+    /// Converts an unsuccessful response into an error.
     pub(super) async fn status(&self, answer: Answer, what: &str) -> RegistryError {
         let status = answer.status();
         let retry_after = answer.header(RETRY_AFTER).and_then(|text| pause(text, Timestamp::now()));
@@ -151,7 +152,7 @@ impl Session {
         }
     }
 
-    /// The registry's own words (distribution-spec, "Error Codes"), if there are any.
+    /// Extracts the registry's error message, if any (distribution-spec, "Error Codes").
     pub(super) async fn reason(&self, answer: Answer) -> String {
         let Ok(bytes) = self.body(answer, "an error", MAX_ANSWER).await else {
             return String::new();
@@ -175,13 +176,13 @@ impl Session {
     }
 }
 
-/// How long to wait: seconds, or until a date (RFC 9110, 10.2.3).
+/// Parses a `Retry-After` value: seconds or an HTTP date (RFC 9110, section 10.2.3).
 fn pause(text: &str, now: Timestamp) -> Option<Duration> {
     if let Ok(seconds) = text.parse() {
         return Some(Duration::from_secs(seconds));
     }
     let until = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok()?;
-    // One that is over asks for nothing more.
+    // A date in the past means no delay.
     Some(until.duration_since(now).try_into().unwrap_or_default())
 }
 
@@ -190,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pause_is_asked_for_in_seconds_or_until_a_date() {
+    fn parses_retry_after_seconds_and_dates() {
         let now = "2026-12-24T09:00:00Z".parse().unwrap();
         for (text, seconds) in [
             ("7", Some(7)),

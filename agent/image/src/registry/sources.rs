@@ -1,5 +1,5 @@
-//! Where an image can be had: at the mirrors of its registry, in the operator's order, and then at the registry
-//! itself. What one of them can't give the next is asked for, a transfer from where it broke.
+//! Fetches from a registry's mirrors in the configured order, then from the registry itself. When a
+//! source fails, the next source resumes the transfer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +15,7 @@ use crate::oci::digest::Digest;
 use crate::oci::reference::Reference;
 use crate::progress::Counter;
 
-/// A repository in all the places that have it.
+/// A repository on a registry and its mirrors.
 pub(crate) struct Sources {
     registries: Arc<Registries>,
     reference: Reference,
@@ -29,11 +29,11 @@ struct Source {
     repository: String,
     /// See [`super::Mirror::without_tags`].
     knows_tags: bool,
-    /// It is not asked any more.
+    /// Whether the source has failed and is skipped.
     has_failed: AtomicBool,
-    /// For want of a login.
+    /// Whether the failure was an authentication error.
     has_denied: AtomicBool,
-    /// Once it was reached.
+    /// The session, opened on first use.
     session: OnceCell<Arc<Session>>,
 }
 
@@ -71,7 +71,7 @@ impl Sources {
         let reach = || async {
             let scopes = vec![format!("repository:{}:pull", source.repository)];
             let (host, repository) = (&source.host, &source.repository);
-            // There is somebody else to ask.
+            // Do not retry a mirror, because there is a fallback.
             let is_patient = !is_mirror;
             let reached =
                 self.registries.reach(host, repository, scopes, &self.logins, is_patient).await;
@@ -80,7 +80,8 @@ impl Sources {
         source.session.get_or_try_init(reach).await.map(Arc::clone)
     }
 
-    /// `is_tag`: what a tag means is asked.
+    /// Runs `ask` against each source until one succeeds. `is_tag` skips mirrors that do not
+    /// resolve tags.
     async fn ask<T, F: Future<Output = Result<T, RegistryError>>>(
         &self,
         is_tag: bool,
@@ -95,7 +96,7 @@ impl Sources {
                 Err(error) => Err(error),
             };
             let Err(error) = answer else { return answer };
-            tracing::warn!(mirror = mirror.host, %error, "a mirror can't serve, the next is asked");
+            tracing::warn!(mirror = mirror.host, %error, "mirror failed, trying the next source");
             self.registries.note_failure(&mirror.host, &error);
             mirror.has_failed.store(true, Ordering::Relaxed);
             let has_denied = matches!(
@@ -108,7 +109,8 @@ impl Sources {
         ask(session.map_err(|error| self.with_denials(error))?).await
     }
 
-    /// Where a mirror is the only way to a registry, what that one has said is what people need to know.
+    /// Adds a mirror's access denial to the error if the registry is unreachable, because the
+    /// mirror may be the only route.
     fn with_denials(&self, error: RegistryError) -> RegistryError {
         match self.mirrors.iter().find(|mirror| mirror.has_denied.load(Ordering::Relaxed)) {
             Some(mirror) if error.is_away() => {
@@ -118,8 +120,8 @@ impl Sources {
         }
     }
 
-    /// What has come was not what it should be, and some of it may be a mirror's: one less is asked from then
-    /// on. `doubts` counts how often that was so. Returns whether to ask again.
+    /// Disables one more mirror after corrupt data was received. `doubts` counts the failed
+    /// attempts. Returns whether to retry.
     pub(crate) fn distrust(&self, doubts: &mut usize) -> bool {
         *doubts += 1;
         for mirror in self.mirrors.iter().take(*doubts) {

@@ -1,9 +1,8 @@
-//! Where a registry may point to.
+//! SSRF protection for registry redirects, token servers and untrusted URLs.
 //!
-//! A redirect or a token service is the registry's word. Taken blindly, it has this node ask what
-//! only this node can reach: its own services, or the address on its link where clouds hand out a
-//! machine's keys (169.254.169.254). Names are judged by the addresses that are connected to, so a
-//! name that changes its mind in between gains nothing.
+//! Following these blindly would let an attacker reach the node's local services or the cloud
+//! metadata endpoint (169.254.169.254). Host names are checked by the addresses that are actually
+//! connected to, which defeats DNS rebinding.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,43 +12,47 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use reqwest::Url;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 
-/// A host that a registry has pointed to, and that may not be asked.
+/// An error for a host that the SSRF policy blocks.
 #[derive(Debug, thiserror::Error)]
-#[error("{0} is this machine, on its own link or a container that may not be asked")]
+#[error("refusing to connect to {0}, which is this machine, a link-local address or an isolated \
+     container")]
 pub(crate) struct Near(pub(super) String);
 
-/// What a registry's word is good for, or a stranger's. Resolves the names of others.
+/// The SSRF policy for a registry or for untrusted URLs. Also acts as the DNS resolver that
+/// enforces it.
 #[derive(Clone)]
 pub(crate) struct Reach(Arc<Settings>);
 
-/// Whether an address is a container's that strangers don't reach.
+/// A predicate for container addresses that untrusted input must not reach.
 pub(crate) type Apart = Arc<dyn Fn(IpAddr) -> bool + Send + Sync>;
 
-/// Whose choice a registry is.
+/// Whether a registry was chosen by the operator or by untrusted input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Standing {
-    /// The operator's.
+    /// Chosen or configured by the operator.
     VouchedFor,
-    /// Anybody's. On the loopback it may be his own container, at a published port: it counts as far away.
+    /// Named by untrusted input. It is treated as remote even on loopback, where it could be an
+    /// attacker's published container port.
     Strange,
 }
 
-/// Who reaches an address. A registry points to nothing that is nearer than it is itself.
+/// How private an address is. A registry may not refer to an address that is more private than its
+/// own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Nearness {
-    /// Others than this node do.
+    /// Reachable from other hosts.
     Afar,
-    /// A container's. The host has ways to all of them, others have not.
+    /// A container address that the host can reach but outside clients cannot.
     Apart,
-    /// This machine, or its link.
+    /// This machine or a link-local address.
     Here,
 }
 
 struct Settings {
-    /// The registry's own host; none for strangers.
+    /// The registry's host, or `None` for untrusted URLs.
     registry: Option<String>,
-    /// The furthest address that its name has meant. Who owns the name can have it mean this machine too, but not this alone: he
-    /// has to answer.
+    /// The least private address that the registry's name has resolved to. An attacker can add
+    /// local DNS records, but needs at least one remote address to serve responses.
     furthest: Mutex<Option<IpAddr>>,
     /// Hosts of the operator's proxies, which are often on this machine.
     proxies: BTreeSet<String>,
@@ -57,18 +60,18 @@ struct Settings {
 }
 
 impl Reach {
-    /// For a registry, and what it points to.
+    /// Creates the policy for a registry and the servers it refers to.
     pub(crate) fn new(registry: &str, apart: Apart) -> Self {
         Self::with(Some(registry.to_owned()), apart)
     }
 
-    /// For what a registry points to that counts as far away, wherever it is.
+    /// Creates the policy for a registry that is treated as remote regardless of its address.
     pub(super) fn from_afar(apart: Apart) -> Self {
         Self::new("", apart)
     }
 
-    /// For what people name who may be anybody, as Dockerfiles do. This node's own addresses are as near then as its
-    /// loopback: what listens there may be for its neighbours alone.
+    /// Creates the policy for untrusted URLs, such as those in Dockerfiles. All of the node's
+    /// addresses are blocked, because services on them may be meant only for the local network.
     pub(crate) fn of_strangers(apart: Apart) -> Self {
         Self::with(None, apart)
     }
@@ -80,8 +83,8 @@ impl Reach {
         Self(Arc::new(Settings { registry, furthest: Mutex::default(), proxies, apart }))
     }
 
-    /// May this host, which is not the registry's own, be asked? A name's addresses are looked at
-    /// when it is resolved.
+    /// Checks a host other than the registry. Only IP literals and proxy hosts are rejected here.
+    /// Other names are checked when they are resolved.
     pub(crate) fn check(&self, host: &str) -> Result<(), Near> {
         let is_near = literal(host).is_some_and(|address| self.nearness(address) > self.nearest());
         match is_near || self.0.proxies.contains(host) {
@@ -90,7 +93,8 @@ impl Reach {
         }
     }
 
-    /// May who has taken a connection be listened to? His network may have come to the node since his address was judged.
+    /// Checks the peer of an established connection, because a container network may have been
+    /// added since the address was first checked.
     pub(crate) fn check_peer(&self, peer: Option<SocketAddr>) -> Result<(), Near> {
         let is_apart = |peer: &IpAddr| (self.0.apart)(peer.to_canonical());
         // The operator's proxy may be a container.
@@ -99,10 +103,11 @@ impl Reach {
         peer.map_or(Ok(()), |peer| Err(Near(peer.to_string())))
     }
 
-    /// The addresses of a host, without a port.
+    /// Resolves `host` to its allowed addresses, with port 0.
     ///
     /// # Errors
-    /// It has none, or may not be asked.
+    ///
+    /// Fails if the lookup fails or every address is blocked.
     pub(crate) async fn find(&self, host: &str) -> io::Result<Vec<SocketAddr>> {
         self.check(host).map_err(io::Error::other)?;
         self.clone().addresses(host.trim_matches(['[', ']']).to_owned()).await
@@ -118,7 +123,7 @@ impl Reach {
         }
     }
 
-    /// That may be asked.
+    /// Returns the most private class of address that is allowed.
     fn nearest(&self) -> Nearness {
         let own = self.0.registry.as_deref().and_then(literal).or_else(|| *self.furthest());
         own.map_or(Nearness::Afar, |own| self.nearness(own))
@@ -133,9 +138,10 @@ impl Reach {
         self.choose(&name, all).map_err(io::Error::other)
     }
 
-    /// Those of a name's addresses that may be asked.
+    /// Filters the resolved addresses of `name` by the policy.
     fn choose(&self, name: &str, mut all: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, Near> {
-        // `localhost`: any login can listen at the one of its two addresses that a registry has left free.
+        // Use only IPv4 for `localhost`, because any local user could bind the loopback address
+        // that the registry does not use.
         if all.iter().any(|one| one.is_ipv4() && one.ip().is_loopback()) {
             all.retain(|one| one.is_ipv4() || !one.ip().is_loopback());
         }
@@ -162,7 +168,7 @@ impl Resolve for Reach {
     }
 }
 
-/// The host of a proxy's address, whose scheme may be left out.
+/// Extracts the host from a proxy URL, whose scheme is optional.
 fn proxy_host(value: &str) -> Option<String> {
     let url = match value.contains("://") {
         true => Url::parse(value),
@@ -171,17 +177,17 @@ fn proxy_host(value: &str) -> Option<String> {
     url.ok()?.host_str().map(str::to_owned)
 }
 
-/// The address that a URL's host is, if it isn't a name.
+/// Parses a URL host as an IP literal.
 fn literal(host: &str) -> Option<IpAddr> {
     host.trim_matches(['[', ']']).parse().ok()
 }
 
-/// Is that address this node's? Who can't tell says so.
+/// Returns whether `address` belongs to this node. Fails closed by returning true on error.
 fn is_own(address: IpAddr) -> bool {
     super::route_lookup::is_local(address).unwrap_or(true)
 }
 
-/// Where clouds tell a machine its keys, besides 169.254.169.254.
+/// Cloud metadata endpoints other than 169.254.169.254.
 const METADATA: [IpAddr; 5] = [
     IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)), // Alibaba
     IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),   // Azure
@@ -190,7 +196,7 @@ const METADATA: [IpAddr; 5] = [
     IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)), // Google
 ];
 
-/// Is it this machine, on its link, or something that answers to it alone?
+/// Returns whether `address` is loopback, unspecified, link-local or a cloud metadata endpoint.
 fn is_near(address: IpAddr) -> bool {
     match address.to_canonical() {
         address if METADATA.contains(&address) => true,
@@ -209,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_taken_a_connection_is_judged_once_more() {
+    fn rechecks_connected_peer() {
         let apart = Arc::new(|address: IpAddr| address.to_string() == "10.65.0.9");
         let (furthest, proxies) = Default::default();
         let reach = Reach(Arc::new(Settings { registry: None, furthest, proxies, apart }));
@@ -218,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn localhost_is_one_address() {
+    fn localhost_prefers_ipv4() {
         let reach = Reach::new("localhost", Arc::new(|_| false));
         let [six, four] = ["[::1]:0", "127.0.0.1:0"].map(|text| text.parse().unwrap());
         assert_eq!(reach.choose("localhost", vec![six, four]).unwrap(), [four]);
@@ -226,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_and_its_link_are_near() {
+    fn classifies_local_and_metadata_addresses() {
         for address in [
             "127.0.0.1",
             "127.9.9.9",
@@ -247,7 +253,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_registry_that_is_near_points_to_what_is() {
+    async fn only_local_registry_may_refer_to_local_addresses() {
         let distant = Reach::new("192.0.2.1", Arc::new(|_| false));
         for host in ["127.0.0.1", "[::1]", "169.254.169.254", "[fe80::1]"] {
             assert!(distant.check(host).is_err(), "{host}");
@@ -261,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_has_meant_another_host_never_means_this_one() {
+    fn blocks_dns_rebinding() {
         let reach =
             Reach::new("evil", Arc::new(|address| address == IpAddr::from([10, 208, 4, 2])));
         let choose = |name: &str, all: &[&str]| {
@@ -278,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_registry_may_be_asked_for_before_its_network_is_there() {
+    fn registry_stays_allowed_when_its_network_appears_later() {
         let is_there = Arc::new(std::sync::OnceLock::new());
         let known = Arc::clone(&is_there);
         let reach = Reach::new("own", Arc::new(move |_| known.get().is_some()));
@@ -287,7 +293,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn strangers_name_none_of_this_nodes_addresses() {
+    async fn untrusted_urls_cannot_reach_node_addresses() {
         let container: IpAddr = "10.208.4.2".parse().unwrap();
         let reach = Reach::of_strangers(Arc::new(move |address| address == container));
         assert!(reach.find("localhost").await.is_err() && reach.find("[::1]").await.is_err());
@@ -295,20 +301,20 @@ mod tests {
             assert!(reach.check(host).is_err() && reach.find(host).await.is_err(), "{host}");
         }
         assert!(reach.check("192.0.2.1").is_ok());
-        // Where this node has a way out, its own end of that. Nothing is sent.
+        // Find the node's outbound address, if it has one. No packet is sent.
         let own = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
         if own.connect("192.0.2.1:9").is_ok() {
             let address = own.local_addr().unwrap().ip().to_string();
             assert!(reach.check(&address).is_err(), "{address}");
             assert!(
                 Reach::new("192.0.2.1", Arc::new(|_| false)).check(&address).is_ok(),
-                "a registry may be here"
+                "a registry may refer to the node's external address"
             );
         }
     }
 
     #[test]
-    fn a_proxy_is_known_with_and_without_a_scheme() {
+    fn parses_proxy_with_and_without_scheme() {
         assert_eq!(proxy_host("http://user:secret@proxy.lan:3128/").unwrap(), "proxy.lan");
         assert_eq!(proxy_host("localhost:3128").unwrap(), "localhost");
         assert_eq!(proxy_host(""), None);

@@ -1,5 +1,4 @@
-//! Whose certificates are trusted: the system's authorities, and those that the operator has named
-//! for a registry.
+//! TLS configuration that trusts the system CAs and the certificates configured for a registry.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,8 +16,8 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use super::RegistryError;
 use super::config::{ClientCertificate, Trust};
 
-/// Settings that trust the system's authorities and those that are named, and show the node's own certificate
-/// where there is one.
+/// Builds a TLS config with the system and configured CAs, and the client certificate if there is
+/// one.
 pub(super) fn config(trust: &Trust) -> Result<ClientConfig, RegistryError> {
     let mut roots = RootCertStore::empty();
     let (added, _) =
@@ -37,7 +36,7 @@ pub(super) fn config(trust: &Trust) -> Result<ClientConfig, RegistryError> {
             named.push(certificate);
         }
         if named.len() == before {
-            return Err(wrong("there is no PEM certificate in it".to_owned()));
+            return Err(wrong("no PEM certificate found".to_owned()));
         }
     }
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -59,7 +58,7 @@ pub(super) fn config(trust: &Trust) -> Result<ClientConfig, RegistryError> {
             built.map_err(|error| wrong(certificate, error.to_string()))?
         }
     };
-    // Layers come side by side: with a connection each, none waits for another's window.
+    // Use HTTP/1.1 so that each layer has its own connection and flow control window.
     tls.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(tls)
 }
@@ -68,13 +67,14 @@ fn wrong(path: &Path, reason: String) -> RegistryError {
     RegistryError::CaFile { path: path.to_owned(), reason }
 }
 
-/// Whether a server's certificate is an authority's, as `openssl req -x509` makes it. The verifier keeps its kind to itself;
-/// its word is stable.
+/// Returns whether the server presented a CA certificate, as created by `openssl req -x509`. The
+/// error kind is not exposed, but its message is stable.
 pub(super) fn is_authority(error: &CertificateError) -> bool {
     matches!(error, CertificateError::Other(other) if other.to_string() == "CaUsedAsEndEntity")
 }
 
-/// Trusts authorities and, as curl does, a server's own certificate that the operator has named.
+/// A verifier that accepts CA-signed certificates and, like curl, a server certificate that is
+/// configured directly.
 #[derive(Debug)]
 struct Verifier {
     authorities: Arc<WebPkiServerVerifier>,
@@ -90,7 +90,7 @@ impl Verifier {
         let provider = Arc::clone(provider);
         let built =
             WebPkiServerVerifier::builder_with_provider(Arc::new(authorities), provider).build();
-        Self { authorities: built.expect("there are authorities, and no lists to read"), named }
+        Self { authorities: built.expect("the root store is not empty and there are no CRLs"), named }
     }
 }
 
@@ -114,7 +114,8 @@ impl ServerCertVerifier for Verifier {
             matches!(error, CertificateError::UnknownIssuer) || is_authority(error)
         };
         match &verified {
-            // Its times have been looked at before who vouches for it.
+            // webpki checks the validity period before the issuer, so only the name remains to be
+            // verified.
             Err(Error::InvalidCertificate(error))
                 if is_alone(error) && self.named.iter().any(|own| **own == **end_entity) =>
             {
@@ -156,7 +157,7 @@ mod tests {
 
     use super::*;
 
-    /// As `openssl req -x509` makes them.
+    /// Generates a self-signed CA certificate like `openssl req -x509`.
     fn made() -> CertificateDer<'static> {
         let mut params = CertificateParams::new(vec!["10.0.0.1".to_owned()]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -165,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_servers_own_certificate_that_is_named_counts_for_its_names_and_times() {
+    fn pinned_certificate_is_checked_for_name_and_expiry() {
         let (own, other) = (made(), made());
         let mut roots = RootCertStore::empty();
         roots.add(own.clone()).unwrap();

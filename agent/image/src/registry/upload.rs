@@ -1,5 +1,5 @@
-//! Uploads (OCI distribution-spec 1.1, "Push"): what a repository has is not sent, what another one of the
-//! same registry has is mounted, and a transfer that breaks goes on where it broke.
+//! Blob and manifest uploads (OCI distribution-spec 1.1, "Push"). Existing blobs are skipped, blobs
+//! in other repositories are mounted, and interrupted uploads are resumed.
 
 use std::io::SeekFrom;
 use std::path::{Path, PathBuf};
@@ -17,14 +17,15 @@ use crate::oci::manifest::Blob;
 use crate::progress::{Counter, LayerState};
 
 const CHUNK_MIN_LENGTH: HeaderName = HeaderName::from_static("oci-chunk-min-length");
-/// Bytes that are read at once.
+/// Read buffer size in bytes.
 const PIECE: usize = 512 << 10;
-/// Bytes of a part, for a registry that does not take a whole blob at once; halved until it takes one.
+/// Initial chunk size in bytes if the registry rejects a monolithic upload. It is halved until
+/// accepted.
 const PART: u64 = 32 << 20;
-/// With less of them at once, it takes none.
+/// The smallest chunk size to try, in bytes.
 const SMALLEST: u64 = 256 << 10;
 
-/// A part of a file, on its way. Counts what has gone.
+/// A byte range of a file to upload, with a progress counter.
 #[derive(Clone)]
 pub(super) struct Part {
     path: PathBuf,
@@ -33,12 +34,12 @@ pub(super) struct Part {
     sent: Arc<Counter>,
 }
 
-/// Where an upload goes on.
+/// The state of an upload session.
 struct Place {
     url: Url,
-    /// Bytes that are there.
+    /// The number of bytes that the registry has received.
     from: u64,
-    /// Parts that are smaller are not taken (`OCI-Chunk-Min-Length`).
+    /// The registry's minimum chunk size (`OCI-Chunk-Min-Length`).
     least: u64,
 }
 
@@ -71,8 +72,8 @@ impl Part {
 }
 
 impl Session {
-    /// Sees that the repository has a blob, whose bytes are in a file. `others` are repositories of the same
-    /// registry that may have it. Returns how it has come there.
+    /// Ensures that the repository has a blob, mounting it from `others` or uploading it from
+    /// `path`. Returns whether it existed, was mounted or was uploaded.
     pub(crate) async fn upload(
         &self,
         blob: &Blob,
@@ -99,13 +100,14 @@ impl Session {
             if error.is_too_large() && size > place.least.max(SMALLEST) {
                 size = if size == u64::MAX { PART.min(blob.size / 2) } else { size / 2 };
                 size = size.max(place.least).max(SMALLEST);
-                tracing::debug!(blob = %blob.digest, size, "the registry takes no blob of that size at once");
+                tracing::debug!(blob = %blob.digest, size, "upload too large, retrying with smaller chunks");
                 continue;
             }
             if sent.current() >= from + SLOWEST {
                 backoff.progress();
             }
-            // A registry that has more of it by now than it said takes no continuation.
+            // A resumed upload is rejected if the registry has received more than it reported.
+            // Start again.
             let is_stale = from > 0 && !error.is_transient();
             if !(error.is_transient() || is_stale) || !backoff.wait(error.retry_after()).await {
                 return Err(error);
@@ -113,11 +115,12 @@ impl Session {
             if !is_stale {
                 begun = self.upload_status(&place).await;
             }
-            tracing::debug!(blob = %blob.digest, at = sent.current(), %error, "taking an upload up again");
+            tracing::debug!(blob = %blob.digest, at = sent.current(), %error, "retrying blob upload");
         }
     }
 
-    /// How the repository has a blob without its bytes being sent, if it does: by itself, or of one of `others`.
+    /// Checks whether the repository has a blob, or mounts it from `others`. Returns `None` if it
+    /// must be uploaded.
     pub(crate) async fn find(
         &self,
         blob: &Digest,
@@ -128,7 +131,7 @@ impl Session {
         }
         for other in others {
             let query = format!("blobs/uploads/?mount={blob}&from={other}");
-            // Whoever may not read there may upload all the same.
+            // Ignore errors: a client without read access to the other repository can still upload.
             if let Ok(answer) = self.request(&query, &Ask::empty(Method::POST)).await
                 && answer.status() == StatusCode::CREATED
             {
@@ -138,7 +141,7 @@ impl Session {
         Ok(None)
     }
 
-    /// Sends what is not there yet, in parts of that size, and has the registry check it.
+    /// Uploads the remaining bytes in chunks of `size` and commits the blob.
     async fn send_blob(
         &self,
         place: &mut Place,
@@ -148,14 +151,15 @@ impl Session {
         sent: &Arc<Counter>,
     ) -> Result<(), RegistryError> {
         let part = |from, to| Part { path: path.to_owned(), from, to, sent: Arc::clone(sent) };
-        // The registry may say that it has more than there is; its check of the digest tells.
+        // The registry may report an offset past the end. Its digest check catches any real
+        // mismatch.
         place.from = place.from.min(blob.size);
         while blob.size - place.from > size {
             let to = place.from + size;
             let answer = self.send_part(Method::PATCH, &place.url, part(place.from, to)).await?;
             match answer.status() {
                 StatusCode::ACCEPTED | StatusCode::NO_CONTENT | StatusCode::CREATED => {}
-                _ => return Err(self.status(answer, "a part of a blob").await),
+                _ => return Err(self.status(answer, "a blob chunk").await),
             }
             (place.url, place.from) = (self.place(&answer)?, to);
         }
@@ -189,11 +193,11 @@ impl Session {
         match answer.status() {
             StatusCode::OK => Ok(true),
             StatusCode::NOT_FOUND => Ok(false),
-            _ => Err(self.status(answer, &format!("the question for the blob {digest}")).await),
+            _ => Err(self.status(answer, &format!("the existence check of blob {digest}")).await),
         }
     }
 
-    /// Returns where the bytes are to go.
+    /// Starts an upload session.
     async fn begin_upload(&self) -> Result<Place, RegistryError> {
         let answer = self.request("blobs/uploads/", &Ask::empty(Method::POST)).await?;
         let least = answer.header(CHUNK_MIN_LENGTH).and_then(|text| text.parse().ok()).unwrap_or(0);
@@ -203,12 +207,12 @@ impl Session {
         }
     }
 
-    /// Where an answer sends what comes next.
+    /// Returns the next upload URL from the `Location` header.
     fn place(&self, answer: &Answer) -> Result<Url, RegistryError> {
         let place = answer.header(LOCATION).and_then(|text| answer.url().join(text).ok());
         let place = place.ok_or_else(|| RegistryError::Broken {
             host: self.host.clone(),
-            reason: "it does not say where to send a blob".to_owned(),
+            reason: "the upload response has no valid Location header".to_owned(),
         })?;
         match self.base.scheme() == "https" && place.scheme() != "https" {
             true => Err(self.client.astray(&place, "which has no TLS")),
@@ -216,17 +220,18 @@ impl Session {
         }
     }
 
-    /// Where an upload goes on, and after how many bytes. None: it begins anew.
+    /// Queries the URL and offset at which to resume an upload. Returns `None` if it must be
+    /// restarted.
     async fn upload_status(&self, place: &Place) -> Option<Place> {
         let answer = self.request_at(&place.url, &Ask::default()).await.ok()?;
         let last: u64 = answer.header(RANGE)?.rsplit('-').next()?.parse().ok()?;
-        // `0-0` is said of one byte, and of none.
+        // `0-0` is ambiguous: it means either one byte or none.
         let is_begun = answer.status() == StatusCode::NO_CONTENT && last > 0;
         let url = self.place(&answer).ok()?;
         is_begun.then_some(Place { url, from: last.checked_add(1)?, least: place.least })
     }
 
-    /// Puts a manifest under a tag: from then on it is an image there.
+    /// Uploads a manifest under a tag or digest, which makes the image available.
     pub(crate) async fn put_manifest(
         &self,
         tag: &str,

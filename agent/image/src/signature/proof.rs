@@ -1,8 +1,8 @@
-//! Signatures that a node has checked, for the others: they need no registry then. Each checks them itself, by its own
-//! keys.
+//! Shares verified signatures between nodes so that they do not need the registry. Each node
+//! verifies them again with its own keys.
 //!
-//! Others know an image by its manifest and not what has signed it. So they ask for a signature by a name that the
-//! manifest's digest gives.
+//! A peer knows only the manifest digest, so it requests the signature under a digest derived from
+//! that.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,24 +20,24 @@ use crate::store::assemble::to_json;
 use crate::store::peer_client::{Peers, Wanted};
 use crate::store::{Inner, Lease};
 
-/// Bytes of one: what a key has signed has 64 KiB at the most.
+/// Maximum size in bytes of an encoded proof. The signed payload is at most 64 KiB.
 const LONGEST: u64 = 128 << 10;
-/// How often the managers are asked for nodes that may have one.
+/// Maximum number of peer lookups sent to the managers.
 const SEARCHES: usize = 8;
-/// Then the registry is asked.
+/// How long to try peers before falling back to the registry.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What a key has signed, and the signature.
+/// A signed payload with its signature.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Proof {
-    /// Of the older form; what is signed is in base64.
+    /// A legacy tag-based signature with a base64-encoded payload.
     Tag { signed: String, signature: String },
-    /// A sigstore bundle, in base64.
+    /// A base64-encoded Sigstore bundle.
     Bundle(String),
 }
 
-/// A manifest with a signature of it by one of this node's keys.
+/// A manifest digest with a signature that a trusted key has verified.
 #[derive(Debug, Clone)]
 pub(crate) struct Signed {
     pub(super) manifest: Digest,
@@ -53,7 +53,7 @@ impl Proof {
         Self::Bundle(BASE64.encode(bundle))
     }
 
-    /// Whether one of the keys has signed that manifest.
+    /// Returns whether this is a valid signature of `manifest` by one of `keys`.
     pub(super) fn is_of(&self, manifest: &Digest, keys: &[PublicKey]) -> bool {
         match self {
             Self::Tag { signed, signature } => BASE64.decode(signed).is_ok_and(|signed| {
@@ -68,7 +68,7 @@ impl Proof {
 }
 
 impl Signed {
-    /// Keeps the signature as long as an image that is here, for other nodes.
+    /// Stores the signature for as long as `image` exists, so that peers can fetch it.
     pub(crate) fn keep(&self, store: &Arc<Inner>, image: &Digest) -> Result<(), ImageError> {
         let bytes = to_json(&self.proof);
         let blob = Digest::of(&bytes);
@@ -81,12 +81,12 @@ impl Signed {
     }
 }
 
-/// What others ask for a signature of a manifest by.
+/// Returns the digest under which peers request the signature of `manifest`.
 fn name(manifest: &Digest) -> Digest {
     Digest::of(format!("signature of {manifest}").as_bytes())
 }
 
-/// A signature of a manifest by one of the keys, of another node that has the image.
+/// Fetches a valid signature of `manifest` from a peer that has the image.
 pub(super) async fn at_nodes(
     store: &Inner,
     manifest: &Digest,
@@ -108,7 +108,8 @@ pub(super) async fn at_nodes(
                 break;
             }
             for node in nodes {
-                // Some have the image from before a signature was needed, or know other keys.
+                // A peer may have pulled the image before signatures were required, or may trust
+                // other keys.
                 avoid.insert(node.node);
                 let Ok(part) = peers.read(&node, &wanted, 0, LONGEST).await else { continue };
                 let proof = json::read::<Proof>(&part.data).ok();
@@ -122,7 +123,7 @@ pub(super) async fn at_nodes(
     timeout(PATIENCE, look).await.ok().flatten()
 }
 
-/// The managers are told when it ends, however it does.
+/// A guard that notifies the managers when the lookup ends or is cancelled.
 struct Search<'a> {
     peers: &'a dyn Peers,
     blob: &'a Digest,

@@ -1,4 +1,4 @@
-//! From documents, and layers that are here, to an image.
+//! Assembles images from their config, manifests and locally stored layers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,24 +15,25 @@ use crate::oci::manifest;
 use crate::oci::reference::Reference;
 use crate::store::{Inner, LayerBlob, Lease, Record};
 
-/// All of an image but its layers.
+/// The metadata blobs of an image.
 pub(crate) struct Documents {
-    /// Its configuration, whose digest is the image's id.
+    /// The image config and its digest, which is the image ID.
     pub(crate) config: (Digest, Bytes),
-    /// Its manifest, then the indexes that it came by, with their digests. None: a manifest is made.
+    /// The manifest followed by the indexes that led to it, with their digests. If empty, a
+    /// manifest is generated.
     pub(crate) manifests: Vec<(Digest, Bytes)>,
-    /// What it runs on, where the configuration does not say so.
+    /// The platform to use if the config does not specify one.
     pub(crate) platform: Platform,
 }
 
-/// What the newest layer of an image is, for its history; empty texts are left out.
+/// The history entry for an image's top layer. Empty fields are omitted.
 pub(crate) struct Step<'a> {
     pub(crate) created_by: &'a str,
     pub(crate) author: &'a str,
     pub(crate) comment: &'a str,
 }
 
-/// The beginning of a configuration (OCI image-spec, config.md).
+/// Creates an image config that contains only the platform (OCI image-spec, config.md).
 pub(crate) fn configuration_for(platform: &Platform) -> Map<String, Value> {
     let mut config = Map::new();
     config.insert("os".to_owned(), platform.os.as_str().into());
@@ -43,14 +44,15 @@ pub(crate) fn configuration_for(platform: &Platform) -> Map<String, Value> {
     config
 }
 
-/// A configuration that says what the image is made of now, by whom and when.
+/// Sets the layers, author and creation time in `config`, appends a history entry and serializes
+/// the result.
 pub(crate) fn configuration(
     mut config: Map<String, Value>,
     layers: &[Digest],
     step: &Step<'_>,
 ) -> (Digest, Bytes) {
     let created = jiff::Timestamp::now().to_string();
-    // Those of the container that an older image was made of.
+    // Drop legacy fields that describe how the parent image was created.
     for old in ["container", "container_config", "docker_version", "id", "parent"] {
         config.remove(old);
     }
@@ -79,8 +81,9 @@ pub(crate) fn configuration(
 }
 
 impl Inner {
-    /// Makes an image of documents that have been checked, and of layers that are here and leased, and
-    /// gives it names that others may have had. `pulled`: when a registry was asked what they mean.
+    /// Registers an image and points `names` at it, taking them from other images if necessary. The
+    /// documents must be verified, and the layers stored and leased. `pulled` is when the names
+    /// were resolved at a registry.
     pub(crate) fn keep_image(
         self: &Arc<Self>,
         mut documents: Documents,
@@ -125,7 +128,7 @@ impl Inner {
         Ok(id)
     }
 
-    /// Keeps documents, which the caller has leased.
+    /// Stores metadata blobs. The caller must hold a lease on them.
     pub(crate) fn keep_documents<'a>(
         &self,
         documents: impl IntoIterator<Item = &'a (Digest, Bytes)>,
@@ -138,7 +141,7 @@ impl Inner {
         Ok(())
     }
 
-    /// A manifest of a configuration and of layers as they are stored here.
+    /// Generates a manifest for a config and the locally stored layer blobs.
     pub(crate) fn make_manifest(
         &self,
         config: &Digest,
@@ -164,10 +167,10 @@ fn manifest(config: &Digest, config_size: u64, layers: &[LayerBlob]) -> ImageMan
         .config(descriptor(MediaType::ImageConfig, config_size, config))
         .layers(layers.collect::<Vec<_>>())
         .build()
-        .expect("all fields that a manifest needs are set")
+        .expect("all required manifest fields are set")
 }
 
-/// An index of images for several platforms (image-spec, image-index.md).
+/// Generates a multi-platform image index (image-spec, image-index.md).
 pub(crate) fn index(manifests: &[(Digest, Bytes, Platform)]) -> (Digest, Bytes) {
     let entries = manifests.iter().map(|(digest, bytes, platform)| {
         let kind = manifest::media_type(bytes).into();
@@ -185,10 +188,10 @@ pub(crate) fn index(manifests: &[(Digest, Bytes, Platform)]) -> (Digest, Bytes) 
 
 pub(crate) fn descriptor(kind: MediaType, size: u64, digest: &Digest) -> Descriptor {
     let digest: oci_spec::image::Digest =
-        digest.as_str().parse().expect("oci-spec knows every digest that this crate makes");
+        digest.as_str().parse().expect("oci-spec accepts every digest that this crate produces");
     Descriptor::new(kind, size, digest)
 }
 
 pub(crate) fn to_json(value: &impl serde::Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).expect("documents of strings and numbers are JSON")
+    serde_json::to_vec(value).expect("image metadata always serializes to JSON")
 }

@@ -1,4 +1,4 @@
-//! Deletes in the background: taking a large tree apart can take longer than unpacking it.
+//! Deletes files in the background. Removing a large tree can take longer than unpacking it.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,17 +12,17 @@ use super::Inner;
 use super::layout::{Layout, names};
 use crate::error::ImageError;
 
-/// Between tries at what could not be deleted.
+/// Interval between retries of failed deletions.
 const AGAIN: Duration = Duration::from_secs(60);
-/// Numbers that make names in the trash unique within a run.
+/// A counter that makes trash names unique within a run.
 static NEXT: AtomicU64 = AtomicU64::new(0);
 
-/// Hands things to the thread that deletes. It ends when the last of these is gone.
+/// A handle to the background deletion thread, which exits when the last handle is dropped.
 #[derive(Debug, Clone)]
 pub(crate) struct Janitor {
     trash: PathBuf,
     jobs: Sender<Job>,
-    /// It is to collect, and has not begun to.
+    /// Whether a garbage collection is queued and has not started.
     collects: Arc<AtomicBool>,
 }
 
@@ -34,7 +34,7 @@ enum Job {
 }
 
 impl Janitor {
-    /// Starts the thread and has it delete what an earlier run left in the trash.
+    /// Starts the thread and queues the trash left by a previous run.
     pub(crate) fn start(layout: &Layout) -> Result<Self, ImageError> {
         let trash = layout.trash();
         let ((jobs, queue), collects) = (channel(), Arc::<AtomicBool>::default());
@@ -50,8 +50,8 @@ impl Janitor {
         Ok(janitor)
     }
 
-    /// Takes a file or folder out of sight at once and deletes it soon. What isn't there is gone
-    /// already.
+    /// Moves a file or directory to the trash for background deletion. Succeeds if it does not
+    /// exist.
     pub(crate) fn discard(&self, path: &Path) -> Result<(), ImageError> {
         let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -66,30 +66,31 @@ impl Janitor {
         }
     }
 
-    /// Has a store's unneeded content collected soon: once for all who ask before it begins, as a build does for each
-    /// of its layers.
+    /// Schedules a garbage collection. Requests are coalesced until it starts, because a build
+    /// makes one per layer.
     pub(crate) fn collect(&self, store: Weak<Inner>) {
         if !self.collects.swap(true, Ordering::AcqRel) {
             self.send(Job::Collect(store));
         }
     }
 
-    /// Waits until all is deleted that it was given before.
+    /// Waits until all queued deletions have been processed.
     pub(crate) fn finish(&self) {
         let (done, wait) = channel();
         self.send(Job::Tell(done));
-        // Without its thread, nothing more is deleted.
+        // If the thread has exited, there is nothing to wait for.
         let _ = wait.recv();
     }
 
     fn send(&self, job: Job) {
-        // Without its thread, the trash waits for the next run.
+        // If the thread has exited, the next run empties the trash.
         let _ = self.jobs.send(job);
     }
 }
 
 fn work(queue: &Receiver<Job>, is_asked: &AtomicBool) {
-    // Another container may write to a layer still, by a descriptor that it was sent.
+    // Deletions are retried, because another container may still write to a layer through a passed
+    // descriptor.
     let mut left: Vec<PathBuf> = Vec::new();
     let mut again = Instant::now();
     loop {
@@ -109,12 +110,12 @@ fn work(queue: &Receiver<Job>, is_asked: &AtomicBool) {
         match job {
             Job::Delete(path) => {
                 if let Err(error) = delete(&path) {
-                    tracing::warn!(path = %path.display(), %error, "can't delete from the trash yet");
+                    tracing::warn!(path = %path.display(), %error, "cannot delete from the trash; will retry");
                     left.push(path);
                 }
             }
             Job::Collect(store) => {
-                // From now on there may be more that is not needed.
+                // Clear the flag first so that later requests schedule another collection.
                 is_asked.swap(false, Ordering::AcqRel);
                 if let Some(store) = store.upgrade() {
                     store.collect();
@@ -141,13 +142,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_could_not_be_deleted_is_tried_again() {
+    fn retries_failed_deletions() {
         let dir = tempfile::tempdir().unwrap();
         let (jobs, queue) = channel();
         let janitor = Janitor { trash: dir.path().into(), jobs, collects: Arc::default() };
         std::thread::spawn(move || work(&queue, &AtomicBool::default()));
         let (folder, layer) = (dir.path().join("folder"), dir.path().join("folder/layer"));
-        // It can't be reached while that is a file.
+        // Deletion fails while the parent is a regular file.
         fs::write(&folder, "").unwrap();
         janitor.send(Job::Delete(layer.clone()));
         janitor.finish();

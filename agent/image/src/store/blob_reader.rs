@@ -1,4 +1,4 @@
-//! Blobs that are here, for whoever passes them on: other nodes and registries' clients.
+//! Reads local blobs for serving to peers and registry clients.
 
 use std::fs::File;
 use std::io;
@@ -13,10 +13,10 @@ use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::store::ImageStore;
 
-/// Bytes that are read at once.
+/// Read size in bytes.
 const PIECE: u64 = 256 << 10;
 
-/// A blob of the store, open: it can be read to its end though its image is removed meanwhile.
+/// An open blob, which stays readable even if its image is removed.
 #[derive(Debug, Clone)]
 pub struct OpenBlob {
     file: Arc<File>,
@@ -24,11 +24,11 @@ pub struct OpenBlob {
 }
 
 impl ImageStore {
-    /// Opens a manifest, an index, a configuration or a compressed layer; nothing when it is not here.
+    /// Opens a manifest, index, config or layer blob. Returns `None` if it is not stored locally.
     ///
     /// # Errors
     ///
-    /// When its file can't be opened.
+    /// Fails if the file cannot be opened.
     pub async fn open_blob(&self, digest: &Digest) -> Result<Option<OpenBlob>, ImageError> {
         let content = &self.inner.content;
         if content.is_made(digest) && !content.has_blob(digest) {
@@ -38,7 +38,7 @@ impl ImageStore {
         self.blocking(&digest.to_string(), move |store| store.content.open_blob(&digest)).await
     }
 
-    /// Packs a layer that was made here, once for all who want it.
+    /// Packs a locally built layer into a blob. Concurrent callers share the work.
     async fn pack(&self, layer: &Digest) -> Result<(), ImageError> {
         let name = layer.to_string();
         let (flight, _) = self.inner.packs.join(layer.clone(), |_| {
@@ -55,13 +55,13 @@ impl OpenBlob {
         Self { file, size }
     }
 
-    /// Bytes of the whole.
+    /// Returns the blob's size in bytes.
     #[must_use]
     pub const fn size(&self) -> u64 {
         self.size
     }
 
-    /// Its bytes from `start` on, `length` at most, in pieces of up to 256 KiB.
+    /// Streams up to `length` bytes from offset `start`, in chunks of at most 256 KiB.
     pub fn read(
         &self,
         start: u64,
@@ -79,7 +79,7 @@ impl OpenBlob {
     }
 }
 
-/// That part of a file, whole.
+/// Reads exactly `length` bytes at offset `at`.
 async fn read_at(file: Arc<File>, at: u64, length: u64) -> io::Result<Bytes> {
     let read = tokio::task::spawn_blocking(move || {
         let mut bytes = vec![0; usize::try_from(length).map_err(io::Error::other)?];

@@ -1,8 +1,8 @@
-//! What the steps of builds have made, by what went into them: a step whose key is here need not run again.
+//! The build cache, which maps cache keys to step results.
 //!
-//! Each is a small file of its own below `build/steps`, replaced atomically, so that an agent that is killed leaves the
-//! old one or the new one. A power cut can also lose what a layer's files held: what was written in an earlier boot
-//! of the host counts only if the disk had it by then ([`Steps::synced`]).
+//! Each entry is a small file under `build/steps` that is replaced atomically, so it survives an
+//! agent crash. A power failure can also lose layer data, so entries from an earlier boot are used
+//! only if they were synced ([`Steps::synced`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -19,64 +19,65 @@ use super::layout::{Layout, names};
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
 
-/// What nobody has used for so long goes.
+/// Idle time after which an entry is removed.
 const AGE: Duration = Duration::from_secs(30 * 24 * 3600);
-/// The part of the disk that all of it may take, and how much that is at the least.
+/// The cache may use the disk size divided by this number, but at least `LEAST` bytes.
 const PART: u64 = 10;
 const LEAST: u64 = 2 << 30;
 const SYNCED: &str = "synced";
 
-/// A result of a step.
+/// The result of a build step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Made {
-    /// For people: "RUN make".
+    /// A human-readable description, such as "RUN make".
     pub(crate) description: String,
-    /// The layer; none when it has changed nothing.
+    /// The layer's diff ID, or `None` if the step changed nothing.
     pub(crate) layer: Option<Digest>,
-    /// When it was made, which is what images say of it.
+    /// The creation time recorded in image histories.
     pub(crate) created: SystemTime,
-    /// What the step does, whatever it does it to.
+    /// The digest of the operation, independent of its inputs.
     pub(crate) about: Digest,
 }
 
-/// One that is kept.
+/// A persisted cache entry.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Entry {
     made: Made,
-    /// What it is found by: there may be several ways to the same.
+    /// All cache keys that map to this result.
     keys: BTreeSet<Digest>,
     used: SystemTime,
     uses: u64,
-    /// They are numbered as they are written.
+    /// The sequence number, in write order.
     number: u64,
     boot: String,
 }
 
-/// A line of the list.
+/// A build step in the build cache listing.
 #[derive(Debug, Clone)]
 pub struct CachedStep {
-    /// One of its keys.
+    /// The entry's primary cache key.
     pub id: Digest,
-    /// What made it.
+    /// The instruction that produced the entry.
     pub description: String,
-    /// Bytes of its layer on the disk.
+    /// The disk usage of the layer in bytes.
     pub size: u64,
-    /// When it was made.
+    /// The creation time.
     pub created: SystemTime,
-    /// When it was used last.
+    /// The time of the last use.
     pub used: SystemTime,
-    /// How often since it was made.
+    /// The number of cache hits.
     pub uses: u64,
-    /// An image, a container or a build needs its layer: without the entry, that stays.
+    /// Whether an image, container or build also uses the layer, so that pruning the entry frees no
+    /// space.
     pub in_use: bool,
 }
 
-/// Which of them go.
+/// Filters for pruning the build cache.
 #[derive(Debug, Clone, Default)]
 pub struct PruneSteps {
-    /// Only those that were not used since.
+    /// Only prune entries that were last used before this time.
     pub until: Option<SystemTime>,
-    /// Stop when all take no more than this.
+    /// Stop pruning once the cache is no larger than this many bytes.
     pub keep_bytes: u64,
 }
 
@@ -88,19 +89,20 @@ pub(crate) struct Steps {
 
 #[derive(Default)]
 struct State {
-    /// By one of their keys, which names their file.
+    /// The entries by primary key, which is also their file name.
     entries: BTreeMap<Digest, Entry>,
-    /// All keys, and what they lead to.
+    /// The primary key for each cache key.
     ids: BTreeMap<Digest, Digest>,
-    /// How many there are of each [`Made::about`].
+    /// The number of entries per [`Made::about`].
     about: BTreeMap<Digest, usize>,
     number: u64,
-    /// Those that were used since their files were written, and whether that is soon to be known there.
+    /// Entries used since they were last written, and whether each must be written at the next
+    /// opportunity.
     used: BTreeMap<Digest, bool>,
 }
 
 impl Steps {
-    /// Reads what is kept. Layers that are there for one are pinned as long as it is.
+    /// Loads the cache and pins each entry's layer for as long as the entry exists.
     pub(crate) fn load(layout: &Layout, content: &Content) -> Result<Self, ImageError> {
         let dir = layout.build().join("steps");
         fs::create_dir_all(&dir).map_err(|error| ImageError::io("create", &dir, error))?;
@@ -123,7 +125,7 @@ impl Steps {
                     content.pin(entry.made.layer.as_slice());
                     state.insert(id, entry);
                 }
-                // What was being written, or is of no use.
+                // Remove partial and stale entries.
                 _ => fs::remove_file(&path).map_err(|e| ImageError::io("remove", &path, e))?,
             }
         }
@@ -138,12 +140,12 @@ impl Steps {
         self.dir.join(id.hex())
     }
 
-    /// Remembers that the disk has all up to a number.
+    /// Records that all entries up to sequence `number` are durable.
     fn synced(&self, number: u64) {
         let path = self.dir.with_file_name(SYNCED);
-        // Without it a power cut costs some steps, which then run again.
+        // If this fails, a power failure only causes some steps to run again.
         if let Err(error) = atomic::replace_unsynced(&path, number.to_string().as_bytes()) {
-            tracing::warn!(%error, "can't remember what of the build cache is on the disk");
+            tracing::warn!(%error, "cannot record the build cache sync point");
         }
     }
 
@@ -168,7 +170,7 @@ impl State {
         let entry = self.entries.remove(id)?;
         self.used.remove(id);
         for key in &entry.keys {
-            // It may lead to another one by now.
+            // The key may now belong to another entry.
             if self.ids.get(key) == Some(id) {
                 self.ids.remove(key);
             }
@@ -183,13 +185,14 @@ impl State {
     }
 }
 
-/// The number of an hour since 1970.
+/// Returns the number of hours since the Unix epoch.
 fn hour(time: SystemTime) -> u64 {
     time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs() / 3600
 }
 
 impl Inner {
-    /// Writes everything to the disk, so that an index may name it. Blocks for as long as it takes.
+    /// Syncs the store's filesystem and marks the build cache as durable. This can block for a long
+    /// time.
     pub(crate) fn sync(&self) -> Result<(), ImageError> {
         let number = self.steps.state().number;
         self.content.sync()?;
@@ -197,17 +200,17 @@ impl Inner {
         Ok(())
     }
 
-    /// Whether somebody writes a step down in this moment: whoever looks for one waits for the disk.
+    /// Returns whether the cache is locked, in which case a lookup could block on disk I/O.
     pub(crate) fn writes_step(&self) -> bool {
         matches!(self.steps.state.try_lock(), Err(TryLockError::WouldBlock))
     }
 
-    /// Whether a step that does the same was ever run, on whatever.
+    /// Returns whether this operation has been cached for any inputs.
     pub(crate) fn knows_step(&self, about: &Digest) -> bool {
         self.steps.state().about.contains_key(about)
     }
 
-    /// Where the files are of what a step that does the same has made last.
+    /// Returns the directory of the most recent layer produced by the same operation.
     pub(crate) fn last_layer(&self, about: &Digest) -> Option<PathBuf> {
         let state = self.steps.state();
         let same = state.entries.values().filter(|entry| entry.made.about == *about);
@@ -215,7 +218,7 @@ impl Inner {
         self.content.layer_files(last.made.layer.as_ref()?)
     }
 
-    /// What the first of the keys leads to that is known; the others lead there from then on.
+    /// Returns the result for the first known key, and registers the other keys as aliases.
     pub(crate) fn find_step(&self, keys: &[Digest]) -> Option<Made> {
         let mut state = self.steps.state();
         let State { entries, ids, used, .. } = &mut *state;
@@ -235,21 +238,21 @@ impl Inner {
         Some(entry.made.clone())
     }
 
-    /// Writes down what else leads to steps that were used, and in which hour that was; at the agent's end all of it. After
-    /// one that was killed before, it is as if they had not been used.
+    /// Persists new aliases and last-use times with hourly granularity. With `is_end`, persists all
+    /// usage data. Usage that has not been persisted is lost in a crash.
     pub(crate) fn keep_uses(&self, is_end: bool) {
         let mut state = self.steps.state();
         let State { entries, used, .. } = &mut *state;
         used.retain(|id, is_news| {
             let Some(entry) = entries.get(id).filter(|_| *is_news || is_end) else { return true };
             if let Err(error) = self.steps.write(id, entry) {
-                tracing::warn!(%error, "can't remember that a cached step was used");
+                tracing::warn!(%error, "cannot record build cache usage");
             }
             false
         });
     }
 
-    /// Keeps a result, whose layer is here and leased, in the place of what the keys led to.
+    /// Caches a result, replacing any entries for `keys`. Its layer must be stored and leased.
     pub(crate) fn keep_step(&self, keys: &[Digest], made: Made) -> Result<(), ImageError> {
         let Some(id) = keys.first().cloned() else { return Ok(()) };
         let mut state = self.steps.state();
@@ -316,7 +319,7 @@ impl Inner {
         steps
     }
 
-    /// Removes steps by their age, the oldest first; returns their ids and the bytes that the disk gets back.
+    /// Removes entries, least recently used first. Returns their IDs and the bytes freed.
     pub(crate) fn prune_steps(&self, options: &PruneSteps) -> (Vec<Digest>, u64) {
         let before = self.content.collected();
         let steps = self.cached_steps();
@@ -340,7 +343,7 @@ impl Inner {
         (removed, self.content.collected() - before)
     }
 
-    /// Keeps the cache in its bounds, and removes what nobody has used for long.
+    /// Removes expired entries and enforces the cache size limit.
     pub(crate) fn trim_steps(&self) {
         self.keep_uses(false);
         let root = self.content.layout().root();

@@ -1,13 +1,13 @@
-//! Layers that are made here, by the steps of builds.
+//! Layers built on this node.
 //!
-//! The next step stands on a layer at once, and its digest is needed only at the end. So its files are moved in and
-//! have a name that says nothing of them ([`Inner::take_layer`]); they are packed in the background, to nowhere, for
-//! the digest ([`Inner::settle_layer`]).
+//! The next build step needs a layer immediately, but its digest only at the end. The files are
+//! therefore stored under a temporary ID ([`Inner::take_layer`]) and hashed in the background
+//! ([`Inner::settle_layer`]).
 //!
-//! That the archive of whatever is here can be had holds all the same, without a second copy on the disk: the same files
-//! give the same bytes, so that they are packed once more for who wants them ([`Inner::open_layer`]), and checked
-//! against the digest. Registries get them compressed, and then the blob is kept ([`Inner::compress_layer`]). What other
-//! nodes ask for by its digest is kept as well ([`Inner::keep_plain`]), until there is no room ([`Content::drop_copies`]).
+//! No blob is stored at first. Packing is deterministic, so the archive is regenerated and verified
+//! on demand ([`Inner::open_layer`]). A push stores the compressed blob
+//! ([`Inner::compress_layer`]). Uncompressed blobs requested by peers are cached
+//! ([`Inner::keep_plain`]) until disk space is low ([`Content::drop_copies`]).
 
 use std::cell::Cell;
 use std::fs::{self, File};
@@ -26,12 +26,13 @@ use crate::layer::{Bound, Compression, PackError, Room, pack_own};
 use crate::oci::digest::{Algorithm, Digest, Hasher};
 use crate::progress::Counter;
 
-/// Bytes of an archive that are hashed and written at once.
+/// Buffer size in bytes for hashing and writing an archive.
 const PIECE: usize = 256 << 10;
 
 impl Inner {
-    /// Makes files a layer, which the lease keeps. The folder is moved away: it must be on the store's disk, and
-    /// nobody may be able to write to it any more, also not by what he has open.
+    /// Moves the directory `files` into the store as a layer and returns its temporary ID and a
+    /// lease. It must be on the store's filesystem, and no process may still be able to write to
+    /// it, even through an open descriptor.
     pub(crate) fn take_layer(
         self: &Arc<Self>,
         files: &Path,
@@ -44,10 +45,12 @@ impl Inner {
         Ok((name, lease))
     }
 
-    /// Finds a layer's digest. From then on it is known by that as well, unless an equal one was here.
+    /// Computes a layer's diff ID and registers the layer under it, unless an identical layer
+    /// exists.
     ///
     /// # Errors
-    /// Also when `is_wanted` says that nobody waits for it any more, or when a file is larger than the disk.
+    ///
+    /// Fails on I/O errors, if `is_wanted` returns false, or if a file is larger than the disk.
     pub(crate) fn settle_layer(
         self: &Arc<Self>,
         name: &Digest,
@@ -71,7 +74,7 @@ impl Inner {
         Ok((diff_id, lease))
     }
 
-    /// A layer's archive as `blob` says it is, to be read from its beginning.
+    /// Opens the layer's archive described by `blob`, packing it if necessary.
     pub(crate) fn open_layer(
         &self,
         diff_id: &Digest,
@@ -80,18 +83,19 @@ impl Inner {
         if self.content.has_blob(&blob.digest) {
             let path = self.content.layout().blob(&blob.digest);
             match File::open(&path) {
-                // A copy that has gone in this moment (see `drop_copies`).
+                // The cached blob was just evicted (see `drop_copies`).
                 Err(error)
                     if error.kind() == io::ErrorKind::NotFound && blob.digest == *diff_id => {}
                 opened => return opened.map_err(|error| ImageError::io("read", &path, error)),
             }
         }
         let staging = self.content.staging()?;
-        // It has no name any more once the staging has gone, and lasts as long as it is open.
+        // The file stays readable after the staging directory is removed.
         self.pack_plain(diff_id, &staging.path().join("archive"))
     }
 
-    /// Keeps the archive of a layer that was made here as it is; says whether there is such a layer.
+    /// Stores the uncompressed blob of a locally built layer. Returns false if there is no such
+    /// layer.
     pub(crate) fn keep_plain(&self, diff_id: &Digest) -> Result<bool, ImageError> {
         if !self.content.is_made(diff_id) {
             return Ok(false);
@@ -108,27 +112,27 @@ impl Inner {
         let (packed, root) = self.pack_made(diff_id, Roomy::new(path).map_err(io)?)?;
         let (own, _, Roomy { mut file, .. }) = finish(packed).map_err(io)?;
         if own != *diff_id {
-            tracing::error!(path = %root.display(), "a layer's files have been changed");
+            tracing::error!(path = %root.display(), "layer files no longer match their digest");
             return Err(ImageError::ContentGone { content: diff_id.clone() });
         }
         file.rewind().map_err(io)?;
         Ok(file)
     }
 
-    /// The length of a layer's archive, if that has to be compressed before a registry gets it. Other nodes may have
-    /// been given it as it is.
+    /// Returns the uncompressed size of a layer that must be compressed before it is pushed, or
+    /// `None` if it is ready.
     pub(crate) fn uncompressed(&self, diff_id: &Digest) -> Option<u64> {
         let blob = self.content.layer_blob(diff_id).filter(|_| self.content.is_made(diff_id))?;
         match blob.compression {
             Compression::None => Some(blob.size),
             _ if self.content.has_blob(&blob.digest) => None,
-            // It was lost.
+            // The compressed blob is missing.
             _ => self.content.layer_size(diff_id),
         }
     }
 
-    /// Keeps the archive of a layer that was made here compressed, unless it is so already. `packed` is told how much of
-    /// it is done.
+    /// Compresses a locally built layer and stores the blob, if not done already. Reports progress
+    /// to `packed`.
     pub(crate) fn compress_layer(
         &self,
         diff_id: &Digest,
@@ -148,13 +152,13 @@ impl Inner {
         if own != *diff_id {
             return Err(ImageError::ContentGone { content: diff_id.clone() });
         }
-        // What says that it is there outlives a power cut, and so must it.
+        // The blob must be durable before `layer.json` refers to it.
         file.sync_data().map_err(io)?;
         let blob = LayerBlob { digest, size, compression: Compression::Gzip };
         self.content.keep_archive(diff_id, blob, &path)
     }
 
-    /// Packs a layer that was made here; returns where its files are as well.
+    /// Packs a locally built layer into `output`. Also returns the layer's directory.
     fn pack_made<W: Write>(
         &self,
         diff_id: &Digest,
@@ -173,13 +177,13 @@ impl Inner {
 }
 
 impl Content {
-    /// Whether a layer's files, packed, are its archive.
+    /// Returns whether the layer was built locally, so that its archive can be regenerated from its
+    /// files.
     pub(crate) fn is_made(&self, diff_id: &Digest) -> bool {
         self.state().layers.get(diff_id).is_some_and(|layer| layer.is_made)
     }
 
-    /// Removes the archives of layers that were made here, which other nodes have been given: they can be packed again.
-    /// Returns the bytes that the disk gets back.
+    /// Removes the regenerable blobs that were packed for peers. Returns the bytes freed.
     pub(crate) fn drop_copies(&self) -> u64 {
         let mut state = self.state();
         let State { layers, blobs, .. } = &mut *state;
@@ -195,7 +199,7 @@ impl Content {
                     blobs.remove(diff_id);
                     freed += size;
                 }
-                Err(error) => tracing::warn!(%error, "unneeded content stays"),
+                Err(error) => tracing::warn!(%error, "cannot remove cached layer blob"),
             }
         }
         freed
@@ -204,7 +208,7 @@ impl Content {
     fn take_files(&self, number: u64, name: &Digest, files: &Path) -> Result<(), ImageError> {
         let staging = self.staging()?;
         let moved = fs::rename(files, staging.path().join("fs"));
-        moved.map_err(|error| ImageError::io("take in", files, error))?;
+        moved.map_err(|error| ImageError::io("move", files, error))?;
         let blob = LayerBlob { digest: name.clone(), size: 0, compression: Compression::None };
         let layer = Layer { number, size: 0, blob, is_made: true, waits: None };
         describe(staging.path(), name, &layer)?;
@@ -215,7 +219,7 @@ impl Content {
         Ok(())
     }
 
-    /// `length`: of the archive.
+    /// Registers the layer `name` under its diff ID. `length` is the archive size in bytes.
     fn name_layer(
         &self,
         name: &Digest,
@@ -237,7 +241,7 @@ impl Content {
         Ok(())
     }
 
-    /// `file`: the archive, which the disk has.
+    /// Makes the already synced archive `file` the layer's blob.
     fn keep_archive(
         &self,
         diff_id: &Digest,
@@ -247,7 +251,8 @@ impl Content {
         let gone = || ImageError::ContentGone { content: diff_id.clone() };
         let layer = self.state().layers.get(diff_id).cloned().ok_or_else(gone)?;
         let layer = Layer { blob: blob.clone(), ..layer };
-        // Images need the layer, and some file systems have a file's new name on the disk before what is in it.
+        // Sync before renaming: images depend on this file, and some filesystems persist a rename
+        // before the data.
         let new = file.with_extension("json");
         let written = File::create(&new).and_then(|mut output| {
             output.write_all(&description(diff_id, &layer))?;
@@ -267,21 +272,21 @@ impl Content {
     }
 }
 
-/// What a layer's folder says of it.
+/// Serializes a layer's `layer.json`.
 fn description(diff_id: &Digest, layer: &Layer) -> Vec<u8> {
     let Layer { size, blob, is_made, .. } = layer.clone();
     let description = Description { diff_id: diff_id.clone(), size, blob, is_made };
     serde_json::to_vec(&description).unwrap_or_default()
 }
 
-/// Writes that down for a layer that no image has yet.
+/// Writes `layer.json` without syncing. Only for layers that no image refers to yet.
 fn describe(folder: &Path, diff_id: &Digest, layer: &Layer) -> Result<(), ImageError> {
     let place = folder.join("layer.json");
     let written = atomic::replace_unsynced(&place, description(diff_id, layer));
     written.map_err(|error| ImageError::io("write", &place, error))
 }
 
-/// Hashes and counts what is written.
+/// A writer that hashes and counts the bytes written.
 struct Sum<W> {
     hasher: Hasher,
     count: u64,
@@ -293,7 +298,7 @@ fn summed<W: Write>(output: W) -> BufWriter<Sum<W>> {
     BufWriter::with_capacity(PIECE, sum)
 }
 
-/// The digest and the length of all that was written, and where it went.
+/// Flushes the writer and returns the digest, the length and the inner writer.
 fn finish<W: Write>(summed: BufWriter<Sum<W>>) -> io::Result<(Digest, u64, W)> {
     let Sum { hasher, count, output } = summed.into_inner().map_err(|error| error.into_error())?;
     Ok((hasher.finish(), count, output))
@@ -312,7 +317,7 @@ impl<W: Write> Write for Sum<W> {
     }
 }
 
-/// Tells how much was written.
+/// A writer that reports its progress to a counter.
 struct Counted<'a, W> {
     output: W,
     counter: &'a Counter,
@@ -330,7 +335,7 @@ impl<W: Write> Write for Counted<'_, W> {
     }
 }
 
-/// A new file that leaves the last of the disk to others.
+/// A new file whose writes respect the free space reserve.
 struct Roomy {
     file: File,
     room: Room,

@@ -1,11 +1,10 @@
-//! Folders that commands of builds find again (`RUN --mount=type=cache`): a compiler's objects, downloaded packages. Copies
-//! of contexts on other hosts are kept in the same way.
+//! Persistent directories for `RUN --mount=type=cache` and for mirrors of remote build contexts.
 //!
-//! Each is `build/mounts/HASH/N`: the first for all who share it, further ones for those who want one for
-//! themselves while another has it. Nobody removes one that is in use.
+//! Each is stored in `build/mounts/HASH/N`. Instance 0 is shared, and further instances are created
+//! for private mounts while it is busy. A directory in use is never removed.
 //!
-//! The agent changes nothing in one that commands can write to: they could lead it out by a link. What a new one
-//! begins with is written elsewhere, and it appears whole.
+//! The agent never modifies a directory that commands can write to, because they could plant
+//! symlinks. A new cache is seeded in staging and then renamed into place.
 
 use std::collections::HashMap;
 use std::fs;
@@ -23,47 +22,48 @@ use super::{Inner, Layout};
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
 
-/// Says what it is called.
+/// The file that stores the cache's name.
 const NAME: &str = "name";
-/// Marks the time of the last use; its ending is the number of the folder that it is about.
+/// The file whose mtime records the last use. Its extension is the instance number.
 const USED: &str = "used";
-/// What a new one is called until it has its place.
+/// The name of a new cache directory while it is in staging.
 const FILES: &str = "files";
 
-/// How the ids of contexts' copies begin. No name that a Dockerfile makes up gives one: it is no digit of a hash.
+/// The ID prefix of context mirrors. It is not a hex digit, so no cache mount ID can collide with
+/// it.
 const CONTEXT: &str = "x";
 
-/// How those come along who want the same at the same time.
+/// How concurrent users share a cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sharing {
     Shared,
-    /// A further one is made.
+    /// Create another instance if the cache is in use.
     Private,
-    /// One after another.
+    /// Wait for exclusive access.
     Locked,
 }
 
-/// What a new one is like.
+/// The mode and owner of a new cache directory.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Like {
     pub(crate) mode: u32,
     pub(crate) owner: (u32, u32),
 }
 
-/// Makes the folder that a new one is, with what it begins with.
+/// A callback that creates and seeds a new cache directory.
 pub(crate) type Fill = Box<dyn FnOnce(&Arc<Inner>, &Path) -> Result<(), ImageError> + Send>;
 
-/// A folder and its place in the list.
+/// A cache ID and instance number.
 type Place = (String, usize);
 
 #[derive(Default)]
 pub(crate) struct Caches {
     locks: Mutex<HashMap<Place, Arc<RwLock<()>>>>,
-    /// Held while a folder is made or removed: those of one name share its parent.
+    /// Held while an instance is created or removed, because instances share a parent directory.
     changing: Mutex<()>,
 }
 
-/// A folder in use.
+/// A guard for a cache directory that is in use.
 pub(crate) struct Held {
     pub(crate) path: PathBuf,
     _lock: Lock,
@@ -74,22 +74,22 @@ enum Lock {
     Alone { _guard: OwnedRwLockWriteGuard<()> },
 }
 
-/// A line of the list.
+/// A cache directory in the build cache listing.
 #[derive(Debug, Clone)]
 pub struct CachedFolder {
-    /// By which it can be told.
+    /// The unique ID.
     pub id: String,
-    /// As the Dockerfile calls it, or the host and path of a context.
+    /// The cache mount's ID in the Dockerfile, or the host and path of a context.
     pub name: String,
-    /// It is a context's copy, and no cache mount.
+    /// Whether this is a context mirror rather than a cache mount.
     pub is_context: bool,
-    /// Bytes of its files.
+    /// The disk usage in bytes.
     pub size: u64,
-    /// When it was made.
+    /// The creation time.
     pub created: SystemTime,
-    /// When it was used last.
+    /// The time of the last use.
     pub used: SystemTime,
-    /// By a command that runs.
+    /// Whether a running build is using it.
     pub in_use: bool,
 }
 
@@ -126,7 +126,8 @@ fn hash(name: &str) -> String {
 }
 
 impl Inner {
-    /// The folder of that name, once it may be used; made when there is none, and filled if that is said.
+    /// Acquires the cache mount `name`, creating it and seeding it with `fill` if it does not
+    /// exist.
     pub(crate) async fn hold_cache(
         self: &Arc<Self>,
         name: &str,
@@ -137,7 +138,7 @@ impl Inner {
         self.hold_folder(hash(name), name, sharing, like, fill).await
     }
 
-    /// The place of a context's copy, for one build alone.
+    /// Acquires a context mirror directory for exclusive use.
     pub(crate) async fn hold_context(self: &Arc<Self>, name: &str) -> Result<Held, ImageError> {
         let owner = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
         let id = format!("{CONTEXT}{}", hash(name));
@@ -153,7 +154,7 @@ impl Inner {
         fill: Option<Fill>,
     ) -> Result<Held, ImageError> {
         let (number, lock) = self.caches.hold(&id, sharing).await;
-        // Of those who share one, the first makes it, and the others wait until it is whole.
+        // The first user of a shared cache creates it while the others wait.
         let making = self.caches.lock((format!("{id}/new"), number)).write_owned().await;
         let name = name.to_owned();
         self.blocking("a cache mount", move |inner| {
@@ -172,7 +173,7 @@ impl Inner {
         .await
     }
 
-    /// A new one, which nobody sees yet. Whoever is killed in between begins anew.
+    /// Creates a cache directory in staging, so that a crash cannot leave a partial cache.
     fn make_cache(self: &Arc<Self>, like: Like, fill: Option<Fill>) -> Result<Staging, ImageError> {
         let staging = self.content.staging()?;
         let new = staging.path().join(FILES);
@@ -181,7 +182,7 @@ impl Inner {
             None => fs::create_dir(&new).map_err(io)?,
             Some(fill) => {
                 fill(self, &new)?;
-                // After a power cut, a name without its files would count as a cache that is there.
+                // Sync before the rename, or a power failure could leave a cache without its files.
                 self.content.sync()?;
             }
         }
@@ -219,7 +220,7 @@ impl Inner {
         Ok(found)
     }
 
-    /// Removes those that nobody uses, the oldest first; returns their ids and the bytes that they held.
+    /// Removes unused cache directories, oldest first. Returns their IDs and the bytes freed.
     pub(crate) fn prune_caches(
         &self,
         until: Option<SystemTime>,
@@ -228,7 +229,8 @@ impl Inner {
         self.prune_folders(self.cached_folders()?, until, keep_bytes)
     }
 
-    /// Removes the copies of contexts that no build has now: they can be had again. Returns the bytes that they held.
+    /// Removes all context mirrors that are not in use, since clients can upload them again.
+    /// Returns the bytes freed.
     pub(crate) fn drop_contexts(&self) -> u64 {
         let mut folders = self.cached_folders().unwrap_or_default();
         folders.retain(|folder| folder.is_context);
@@ -265,10 +267,10 @@ impl Inner {
         Ok((removed, freed))
     }
 
-    /// Removes what nobody has used for long.
+    /// Removes the cache directories that have been unused for `age`.
     pub(crate) fn trim_caches(&self, age: Duration) {
         if let Err(error) = self.prune_caches(SystemTime::now().checked_sub(age), 0) {
-            tracing::warn!(%error, "can't trim the folders that builds keep");
+            tracing::warn!(%error, "cannot trim build cache directories");
         }
     }
 }
@@ -277,7 +279,7 @@ fn use_mark(folder: &Path) -> PathBuf {
     folder.with_file_name(USED).with_extension(folder.file_name().unwrap_or_default())
 }
 
-/// Marks that one is used, and puts it in its place if it is new.
+/// Records a use of the cache, and moves it into place if it is new.
 fn place(folder: &Path, path: &Path, name: &str, new: Option<&Staging>) -> std::io::Result<()> {
     fs::create_dir_all(folder)?;
     if !folder.join(NAME).exists() {
@@ -290,7 +292,7 @@ fn place(folder: &Path, path: &Path, name: &str, new: Option<&Staging>) -> std::
     }
 }
 
-/// Bytes that files take of the disk; what can't be read counts for nothing.
+/// Returns the disk usage of a directory in bytes, ignoring unreadable files.
 fn size(path: &Path) -> u64 {
     let Ok(folder) = Folder::at(path) else { return 0 };
     let mut walk = Walk::new(&folder);
@@ -309,19 +311,19 @@ mod tests {
 
     const LIKE: Like = Like { mode: 0o750, owner: (0, 0) };
 
-    /// Writes a text, and ends as is said.
+    /// Returns a seed callback that writes `text` and then returns `end`.
     fn fill(text: &'static str, end: Result<(), ImageError>) -> Option<Fill> {
         Some(Box::new(move |store: &Arc<Inner>, path: &Path| {
             fs::create_dir(path).unwrap();
             std::thread::sleep(Duration::from_millis(50));
-            assert!(store.cached_folders().unwrap().is_empty(), "it is there before it is whole");
+            assert!(store.cached_folders().unwrap().is_empty(), "the cache is visible before it is complete");
             fs::write(path.join("text"), text).unwrap();
             end
         }))
     }
 
     #[tokio::test]
-    async fn a_new_one_is_filled_once_and_seen_when_it_is_whole() {
+    async fn new_cache_is_seeded_once_and_appears_atomically() {
         if !rustix::process::geteuid().is_root() {
             return;
         }

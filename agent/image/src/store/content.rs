@@ -1,4 +1,4 @@
-//! Blobs and layers: what is on the disk, who needs it, and its removal.
+//! The content store: tracks blobs and layers, their references and their garbage collection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -28,43 +28,45 @@ use crate::task::blocking::aside;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// The store's files, and a picture of them in memory that only its own methods change.
+/// The blobs, layers and snapshots on disk, with an in-memory inventory that only this type
+/// modifies.
 pub(crate) struct Content {
     layout: Layout,
     janitor: Janitor,
     arrivals: Arrivals,
-    /// The next number of a layer or of a folder in `tmp`; never used twice in a run.
+    /// The next number for a layer or staging directory. Never reused within one run.
     next: AtomicU64,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct State {
-    /// By diff id.
+    /// The layers by diff ID.
     pub(super) layers: BTreeMap<Digest, Layer>,
     pub(super) blobs: BTreeSet<Digest>,
-    /// How many pieces of work need a blob or a layer.
+    /// The number of leases on each blob or layer.
     pins: BTreeMap<Digest, usize>,
-    /// By id.
+    /// The snapshots by ID.
     pub(super) snapshots: BTreeMap<String, Holding>,
-    /// Bytes of all layers that have been collected since the start.
+    /// Total bytes of layers collected since startup.
     collected: u64,
 }
 
-/// An unpacked layer, and the blob that holds its archive: they stay and go together, so that whatever
-/// is here can also be passed on.
+/// An unpacked layer and its blob. They are kept and removed together so that every layer can be
+/// served.
 #[derive(Debug, Clone)]
 pub(super) struct Layer {
     pub(super) number: u64,
     pub(super) size: u64,
     pub(super) blob: LayerBlob,
-    /// Its files, packed, are its archive: there need be no blob of it (see `made`).
+    /// Whether the layer was built locally, so that its blob can be regenerated from its files (see
+    /// `built_layers`).
     pub(super) is_made: bool,
-    /// Until then it stays though nothing needs it (see `waiting`).
+    /// The time until which the layer is kept even if it is unreferenced (see `retained_layers`).
     pub(super) waits: Option<Instant>,
 }
 
-/// A layer's archive as it is stored.
+/// The stored archive of a layer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LayerBlob {
     pub(crate) digest: Digest,
@@ -72,7 +74,7 @@ pub(crate) struct LayerBlob {
     pub(crate) compression: Compression,
 }
 
-/// What `layer.json` says.
+/// The contents of `layer.json`.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Description {
     pub(super) diff_id: Digest,
@@ -82,11 +84,12 @@ pub(super) struct Description {
 }
 
 impl Content {
-    /// Looks through the folders. What interrupted work has left goes to the trash, and nothing else: what can't be
-    /// read may be all that a container has written.
+    /// Scans the store and discards the leftovers of interrupted operations. Unreadable data is
+    /// never discarded, because it may be a container's only copy.
     ///
     /// # Errors
-    /// Something can't be read, or is damaged and needed.
+    ///
+    /// Fails if a file cannot be read or a needed layer is damaged.
     pub(crate) fn load(
         layout: Layout,
         janitor: Janitor,
@@ -98,7 +101,7 @@ impl Content {
         let mut state = State::default();
         let links = snapshot::read_all(&layout, &janitor)?;
         let held: BTreeSet<u64> = links.values().flat_map(|one| &one.numbers).copied().collect();
-        // A number is never another layer's while a snapshot names it.
+        // Never reuse a layer number that a snapshot still refers to.
         let mut next = held.last().map_or(1, |last| last.saturating_add(1));
         let (mut diff_ids, mut damaged) = (BTreeMap::new(), Vec::new());
         for name in names(&layout.layers())? {
@@ -136,7 +139,7 @@ impl Content {
             if held.contains(&number) || !is_whole {
                 return Err(ImageError::Damaged { path });
             }
-            // A power cut came before anything named it.
+            // A power failure interrupted this layer before anything referred to it.
             janitor.discard(&path)?;
         }
         for algorithm in ["sha256", "sha512"] {
@@ -150,7 +153,8 @@ impl Content {
                 }
             }
         }
-        // Copies for other nodes (see `made`), of which a power cut may have left a part.
+        // Discard the blobs packed for peers (see `built_layers`), which a power failure may have
+        // truncated.
         for (diff_id, _) in state.layers.iter().filter(|(_, layer)| layer.is_made) {
             if state.blobs.remove(diff_id) {
                 janitor.discard(&layout.blob(diff_id))?;
@@ -159,7 +163,7 @@ impl Content {
         let holding = |(id, links): (String, snapshot::Links)| {
             let holding = Holding::of(links, &diff_ids);
             if !holding.is_whole {
-                tracing::error!(snapshot = id, "a layer that it stands on is gone; its files stay");
+                tracing::error!(snapshot = id, "a parent layer of the snapshot is missing; keeping its files");
             }
             (id, holding)
         };
@@ -181,7 +185,7 @@ impl Content {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        // Who has it may wait for the disk, as long as a container keeps that busy.
+        // The lock holder may be blocked on a busy disk, so do not stall the async runtime.
         let state = self.state.try_lock().ok().map_or_else(|| aside(|| self.state.lock()), Ok);
         state.unwrap_or_else(PoisonError::into_inner)
     }
@@ -195,7 +199,7 @@ impl Content {
         self.layout.workshops()
     }
 
-    /// A new folder for work under way.
+    /// Creates a staging directory.
     pub(crate) fn staging(&self) -> Result<Staging, ImageError> {
         let path = self.layout.tmp().join(format!("{:x}", self.number()));
         fs::DirBuilder::new()
@@ -224,49 +228,51 @@ impl Content {
         }
     }
 
-    /// How many pieces of work need it.
+    /// Returns the number of leases on `digest`.
     pub(super) fn pins(&self, digest: &Digest) -> usize {
         self.state().pins.get(digest).copied().unwrap_or(0)
     }
 
-    /// The layers that images and snapshots need.
+    /// Returns the layers that images and snapshots refer to.
     pub(super) fn needed(&self, index: &Index) -> BTreeSet<Digest> {
         let images = index.images.values().flat_map(|record| record.layers.iter().cloned());
         images.chain(self.used_layers()).collect()
     }
 
-    /// The bytes that a layer's files hold; nothing when it is not here.
+    /// Returns a layer's total file size in bytes, or `None` if it is not stored.
     pub(crate) fn layer_size(&self, diff_id: &Digest) -> Option<u64> {
         self.state().layers.get(diff_id).map(|layer| layer.size)
     }
 
-    /// Remembers that an image is used now, to the minute: a write may wait for the disk, and a look does not.
+    /// Records that an image was used. Writes at most once a minute, because a write can block on
+    /// the disk while a stat does not.
     pub(crate) fn use_now(&self, image: &Digest) {
         let is_news = |used: SystemTime| !used.elapsed().is_ok_and(|age| age < MINUTE);
         if self.used(image).is_some_and(is_news) {
-            // One that is gone needs no time any more.
+            // The image may have been removed.
             let _ = use_now(&self.layout.blob(image));
         }
     }
 
-    /// When an image was used last; nothing when it is gone.
+    /// Returns when an image was last used, or `None` if it does not exist.
     pub(crate) fn used(&self, image: &Digest) -> Option<SystemTime> {
         fs::metadata(self.layout.blob(image)).and_then(|found| found.modified()).ok()
     }
 
-    /// Where a layer's files are; nothing when it is not here.
+    /// Returns a layer's directory, or `None` if it is not stored.
     pub(crate) fn layer_files(&self, diff_id: &Digest) -> Option<PathBuf> {
         self.state().layers.get(diff_id).map(|layer| self.layout.layer_files(layer.number))
     }
 
-    /// The layers that snapshots stand on.
+    /// Returns the parent layers of all snapshots.
     pub(crate) fn used_layers(&self) -> BTreeSet<Digest> {
         let state = self.state();
         state.snapshots.values().flat_map(|one| &one.parents.layers).cloned().collect()
     }
 
-    /// The blob that holds a layer; nothing when one of both is not here. That of a layer which was made here may
-    /// have to be made first: [`Inner::open_layer`](super::Inner::open_layer).
+    /// Returns a layer's blob, or `None` if the layer or blob is missing. The blob of a locally
+    /// built layer may have to be packed first with
+    /// [`Inner::open_layer`](super::Inner::open_layer).
     pub(crate) fn layer_blob(&self, diff_id: &Digest) -> Option<LayerBlob> {
         let state = self.state();
         let layer = state.layers.get(diff_id)?;
@@ -274,13 +280,13 @@ impl Content {
         is_here.then(|| layer.blob.clone())
     }
 
-    /// Bytes that a layer takes of the disk, with its blob.
+    /// Returns a layer's disk usage in bytes, including its blob.
     pub(crate) fn layer_room(&self, diff_id: &Digest) -> u64 {
         let state = self.state();
         state.layers.get(diff_id).map_or(0, |layer| layer.room(&state.blobs))
     }
 
-    /// Is everything here that containers of an image need? Compressed layers aren't.
+    /// Returns whether everything needed to run the image is stored. Layer blobs are not required.
     pub(crate) fn has_all(&self, id: &Digest, record: &Record) -> bool {
         let state = self.state();
         state.blobs.contains(id)
@@ -288,7 +294,8 @@ impl Content {
             && record.layers.iter().all(|layer| state.layers.contains_key(layer))
     }
 
-    /// Reads a document. What a manifest names as one may be a layer of another image.
+    /// Reads a metadata blob. The size is limited because a manifest could pass off a layer as its
+    /// config.
     pub(crate) fn read_blob(&self, digest: &Digest) -> Result<Vec<u8>, ImageError> {
         let path = self.layout.blob(digest);
         let read = File::open(&path).and_then(|file| {
@@ -301,7 +308,7 @@ impl Content {
         read.map_err(|error| ImageError::io("read", &path, error))
     }
 
-    /// Nothing when it is not here.
+    /// Opens a blob, or returns `None` if it is not stored.
     pub(crate) fn open_blob(&self, digest: &Digest) -> Result<Option<OpenBlob>, ImageError> {
         let path = self.layout.blob(digest);
         if !self.has_blob(digest) {
@@ -312,7 +319,7 @@ impl Content {
             Ok(OpenBlob::new(file.into(), size))
         });
         match opened {
-            // It has gone in this moment.
+            // The blob was removed concurrently.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             opened => opened.map(Some).map_err(|error| ImageError::io("open", &path, error)),
         }
@@ -322,7 +329,7 @@ impl Content {
         self.state().blobs.contains(digest)
     }
 
-    /// Keeps a small blob whose digest the caller has checked, and pinned.
+    /// Stores a small blob. The caller must have verified and leased its digest.
     pub(crate) fn write_blob(&self, digest: &Digest, bytes: &[u8]) -> Result<(), ImageError> {
         let staging = self.staging()?;
         let path = staging.path().join("blob");
@@ -332,10 +339,10 @@ impl Content {
         self.keep_blob(digest, &path)
     }
 
-    /// Takes in a checked blob's file.
+    /// Moves a verified blob file into the store.
     pub(crate) fn keep_blob(&self, digest: &Digest, file: &Path) -> Result<(), ImageError> {
         let path = self.layout.blob(digest);
-        // What the cluster's registry has here as well takes its room once.
+        // If the built-in registry has the blob, hard-link it to save space.
         let shared = file.with_extension("shared");
         let is_shared = fs::hard_link(self.layout.shelved(digest), &shared).is_ok();
         let file = if is_shared { &shared } else { file };
@@ -345,7 +352,8 @@ impl Content {
         Ok(())
     }
 
-    /// Takes in a checked layer, whose blob is here: a staging folder that holds nothing but `fs`.
+    /// Moves a verified layer into the store. Its blob must already be stored, and `staging` must
+    /// contain only `fs`.
     pub(crate) fn keep_layer(
         &self,
         unpacked: &Unpacked,
@@ -365,7 +373,7 @@ impl Content {
         let mut state = self.state();
         let State { layers, blobs, .. } = &mut *state;
         if let Some(known) = layers.get_mut(&diff_id) {
-            // Whoever has it mounted goes on with the same files; only its archive was lost, or never kept.
+            // Keep the existing files, which may be mounted, and only attach the missing blob.
             if !blobs.contains(&known.blob.digest) {
                 let place = self.layout.layer(known.number).join("layer.json");
                 fs::rename(&path, &place).map_err(|e| ImageError::io("replace", &place, e))?;
@@ -380,7 +388,8 @@ impl Content {
         Ok(())
     }
 
-    /// Writes everything to the disk, so that an index may name it. Blocks for as long as it takes.
+    /// Syncs the store's filesystem so that the index may refer to its content. This can block for
+    /// a long time.
     pub(crate) fn sync(&self) -> Result<(), ImageError> {
         let root = self.layout.root();
         File::open(root)
@@ -388,12 +397,12 @@ impl Content {
             .map_err(|error| ImageError::io("sync", root, error))
     }
 
-    /// Bytes of all layers that have been collected since the start.
+    /// Returns the total bytes of layers collected since startup.
     pub(crate) fn collected(&self) -> u64 {
         self.state().collected
     }
 
-    /// Removes the blobs and layers that the index, the snapshots and the pins don't need.
+    /// Removes the blobs and layers that no image, snapshot or lease refers to.
     pub(crate) fn collect(&self, index: &Index) {
         let mut state = self.state();
         let state = &mut *state;
@@ -410,12 +419,12 @@ impl Content {
         let discard = |path: &Path| match self.janitor.discard(path) {
             Ok(()) => false,
             Err(error) => {
-                tracing::warn!(%error, "unneeded content stays");
+                tracing::warn!(%error, "cannot remove unreferenced content");
                 true
             }
         };
         let State { layers, blobs, collected, .. } = state;
-        // One that was made here goes by two names for a while.
+        // A locally built layer temporarily has two digests for one directory.
         let is_needed = |(diff_id, _): &(&Digest, &Layer)| needed.contains(diff_id);
         let mut done: BTreeSet<u64> =
             layers.iter().filter(is_needed).map(|(_, layer)| layer.number).collect();
@@ -433,7 +442,7 @@ impl Content {
 }
 
 impl Layer {
-    /// Its archive's length is not known yet: a build has not come to it.
+    /// Returns whether this is a locally built layer that has not been hashed yet.
     fn is_unsettled(&self) -> bool {
         self.is_made && self.blob.size == 0
     }
@@ -443,14 +452,14 @@ impl Layer {
     }
 }
 
-/// Remembers that a file is used now, as its time.
+/// Sets a file's timestamps to the current time.
 pub(crate) fn use_now(path: &Path) -> io::Result<()> {
     let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
     let times = Timestamps { last_access: now, last_modification: now };
     Ok(utimensat(CWD, path, &times, AtFlags::empty())?)
 }
 
-/// None for one that is not whole.
+/// Loads a layer's metadata. Returns `None` if the layer is incomplete or corrupt.
 fn describe(layout: &Layout, number: u64) -> Result<Option<(Digest, Layer)>, ImageError> {
     let path = layout.layer(number).join("layer.json");
     let files = layout.layer_files(number);

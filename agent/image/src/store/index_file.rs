@@ -1,10 +1,11 @@
-//! The index on the disk and in memory.
+//! Keeps the image index in memory and persists it.
 //!
-//! The disk must have what an index names before it has the index, and to write all of a disk takes as long as others
-//! have left it work. So whoever only adds something doesn't wait for that ([`Catalog::add`]): it is there for all to
-//! see, and in a file that counts as long as the host runs, so that an agent that was killed is followed by one that
-//! knows it. The disk catches up soon ([`Inner::settle`](super::Inner::settle)); a power cut before that costs what was
-//! added last, and nothing else. Whoever takes something away waits ([`Catalog::update`]): its content goes next.
+//! Content must be durable before an index that refers to it, but syncfs can be slow on a busy
+//! disk. Additions ([`Catalog::add`]) therefore do not wait. They are visible immediately and are
+//! written to a file that is valid until the next reboot, so they survive an agent crash. A
+//! background flush ([`Inner::settle`](super::Inner::settle)) makes them durable, and a power
+//! failure before then loses only those additions. Removals ([`Catalog::update`]) are synchronous,
+//! because the content is deleted next.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -21,27 +22,27 @@ use super::retained_layers::boot;
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
 
-/// The index: read by anyone at any time, changed by one after another.
+/// The image index, with concurrent readers and serialized writers.
 pub(crate) struct Catalog {
     path: PathBuf,
-    /// The index with what was added last, behind the host's boot in which that was.
+    /// The path of the unsynced index file, which starts with the boot ID.
     recent: PathBuf,
     writer: Mutex<()>,
     current: watch::Sender<Arc<Index>>,
-    /// As the disk has it, with all that it names.
+    /// The most recent index that is durable together with its content.
     settled: Mutex<Arc<Index>>,
-    /// Held by who writes that one. Comes after the writer's: whoever only adds something has nothing to do with it.
+    /// Serializes writes of the durable index. Acquired after `writer`. Additions never take it.
     disk: Mutex<()>,
 }
 
-/// What the disk still lacks.
+/// Index changes that are not durable yet.
 pub(crate) struct Owed {
     index: Arc<Index>,
     settled: Arc<Index>,
 }
 
 impl Owed {
-    /// Whether more than names.
+    /// Returns whether the changes involve image content and not just tags.
     pub(crate) fn has_content(&self) -> bool {
         self.index.images != self.settled.images
     }
@@ -63,12 +64,12 @@ impl Catalog {
         Ok(Self { path, recent, writer, current, settled, disk })
     }
 
-    /// The index as it is now.
+    /// Returns the current index.
     pub(crate) fn current(&self) -> Arc<Index> {
         Arc::clone(&self.current.borrow())
     }
 
-    /// The same, each time that it changes.
+    /// Subscribes to index changes.
     pub(crate) fn watch(&self) -> watch::Receiver<Arc<Index>> {
         self.current.subscribe()
     }
@@ -77,13 +78,13 @@ impl Catalog {
         Arc::clone(&self.settled.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Whether the disk has all of it.
+    /// Returns whether the current index is durable.
     pub(crate) fn is_settled(&self) -> bool {
         Arc::ptr_eq(&self.current(), &self.settled())
     }
 
-    /// Changes the index: on the disk first, then for all to see; not at all after an error.
-    /// Blocks the thread.
+    /// Applies a change durably and then publishes it. The index is unchanged on error. Blocks the
+    /// thread.
     pub(crate) fn update<T>(
         &self,
         change: impl FnOnce(&mut Index) -> Result<T, ImageError>,
@@ -98,7 +99,7 @@ impl Catalog {
         })
     }
 
-    /// The same for what takes nothing away. The disk has it soon.
+    /// Applies an additive change without waiting for it to become durable.
     pub(crate) fn add<T>(
         &self,
         change: impl FnOnce(&mut Index) -> Result<T, ImageError>,
@@ -122,14 +123,14 @@ impl Catalog {
         if index != *old {
             index.count();
             let index = Arc::new(index);
-            // The file is as it was: nothing is wrong with that.
+            // A failed write leaves the previous file intact.
             write(&index).map_err(|error| ImageError::io("write", &self.path, error))?;
             self.current.send_replace(index);
         }
         Ok(result)
     }
 
-    /// The disk must have by now what it names.
+    /// Writes the durable index. Its content must already be synced.
     fn write(&self, index: &Arc<Index>) -> io::Result<()> {
         let bytes = serde_json::to_vec(&**index)?;
         atomic::replace(&self.path, |file| file.write_all(&bytes))?;
@@ -137,22 +138,22 @@ impl Catalog {
         Ok(())
     }
 
-    /// Whether an image is here that the disk may lack a part of.
+    /// Returns whether `image` exists but is not durable yet.
     pub(crate) fn owes(&self, image: &Digest) -> bool {
         !self.settled().images.contains_key(image) && self.current().images.contains_key(image)
     }
 
-    /// What the disk lacks, if anything.
+    /// Returns the changes that are not durable yet, if any.
     pub(crate) fn owed(&self) -> Option<Owed> {
         let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
         let owed = Owed { index: self.current(), settled: self.settled() };
         (owed.index != owed.settled).then_some(owed)
     }
 
-    /// Writes the index that the disk has all of by now.
+    /// Persists the pending index. The caller must have synced its content.
     pub(crate) fn settle(&self, owed: &Owed) -> Result<(), ImageError> {
         let _disk = self.disk.lock().unwrap_or_else(PoisonError::into_inner);
-        // Else something was taken away meanwhile: the disk has all of that, and this is older.
+        // A concurrent removal may already have persisted a newer index.
         if !Arc::ptr_eq(&self.settled(), &owed.settled) {
             return Ok(());
         }
@@ -160,14 +161,14 @@ impl Catalog {
         written.map_err(|error| ImageError::io("write", &self.path, error))
     }
 
-    /// Looks at the index while nobody can change it.
+    /// Calls `look` with the index while blocking writers.
     pub(crate) fn hold<T>(&self, look: impl FnOnce(&Index) -> T) -> T {
         let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
         look(&self.current())
     }
 }
 
-/// What an agent that was killed has added, and the disk may lack.
+/// Loads the unsynced index of a previous agent, if it is from this boot and newer than `settled`.
 fn left_over(recent: &Path, settled: &Index) -> Option<Index> {
     let (bytes, boot) = (fs::read(recent).ok()?, boot());
     let index = bytes.strip_prefix(boot.as_bytes()).filter(|_| !boot.is_empty())?;
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_added_outlives_the_agent_and_a_power_cut_once_the_disk_has_it() {
+    fn additions_survive_restart_and_power_cut_after_flush() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::new(dir.path());
         let load = || Catalog::load(&layout).unwrap();
@@ -222,9 +223,9 @@ mod tests {
         assert!(!catalog.owes(&first) && catalog.owed().unwrap().has_content());
         assert_eq!(names(&load()), ["a:1", "b:1"]);
         cut_power();
-        assert_eq!(names(&load()), ["a:1"], "the disk may lack the other one");
+        assert_eq!(names(&load()), ["a:1"], "the unflushed image should be dropped");
 
-        // What was taken away stays so, whatever was added before and is written late.
+        // A late flush of older additions must not undo a removal.
         add(&catalog, "c:1");
         let owed = catalog.owed().unwrap();
         let removed = catalog.update(|index| index.remove("a:1", false, |_| Vec::new()));

@@ -1,4 +1,4 @@
-//! Blobs on their way into the store: other nodes are given what has come of them.
+//! Tracks blobs that are still downloading, so that peers can stream the part received so far.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -6,19 +6,19 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::oci::digest::Digest;
 
-/// What is under way, by digest. Clones share it.
+/// The blobs being downloaded, by digest. Clones share the same state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Arrivals(Arc<Mutex<BTreeMap<Digest, Coming>>>);
 
 #[derive(Debug, Default)]
 struct Coming {
-    /// How many pieces of work bring it.
+    /// The number of operations that are fetching the blob.
     count: usize,
-    /// Where the last of them writes it, unchecked as it is.
+    /// The file that the most recent download writes to. Its contents are unverified.
     file: Option<Arc<File>>,
 }
 
-/// A blob that is being brought, until dropped.
+/// A guard that marks a blob as in flight until dropped.
 #[derive(Debug)]
 pub(crate) struct Arrival {
     all: Arrivals,
@@ -35,14 +35,16 @@ impl Arrivals {
         Arrival { all: self.clone(), blob: blob.clone() }
     }
 
-    /// A blob is written to that file from now on. Nothing happens when it is not for others.
+    /// Publishes the file that `blob` is being written to. Does nothing unless the blob was
+    /// registered with `begin`.
     pub(crate) fn show(&self, blob: &Digest, file: &File) {
         if let Some(coming) = self.lock().get_mut(blob) {
             coming.file = file.try_clone().ok().map(Arc::new);
         }
     }
 
-    /// The file that a blob is being written to, once there is one; nothing when it is not under way.
+    /// Returns the file that `blob` is being written to: `None` if it is not in flight, or
+    /// `Some(None)` if writing has not started.
     pub(crate) fn file(&self, blob: &Digest) -> Option<Option<Arc<File>>> {
         self.lock().get(blob).map(|coming| coming.file.clone())
     }

@@ -1,4 +1,4 @@
-//! A layer's way into the store, wherever its bytes come from.
+//! Ingests a layer into the store from any byte stream.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read};
@@ -14,7 +14,7 @@ use crate::store::{Content, Staging};
 const PIECE: usize = 256 << 10;
 const PIECES: usize = 8;
 
-/// Why a layer did not arrive: what it held, or anything else.
+/// An ingest failure, separating invalid layer contents from other errors.
 #[derive(Debug, Clone)]
 pub(crate) enum IntakeError {
     Content(LayerError),
@@ -27,14 +27,14 @@ impl From<ImageError> for IntakeError {
     }
 }
 
-/// A layer that has been unpacked and checked, and that nobody sees yet. Dropped, it goes.
+/// An unpacked and verified layer that is still in staging. It is removed if dropped.
 pub(crate) struct Received {
     pub(crate) layer: Unpacked,
     files: Staging,
     blob: Staging,
 }
 
-/// Unpacks a stream into folders for work under way. Blocks the thread until the stream ends.
+/// Unpacks a stream into staging directories. Blocks until the stream ends.
 pub(crate) fn receive(
     content: &Content,
     source: mpsc::Receiver<Feed>,
@@ -42,7 +42,7 @@ pub(crate) fn receive(
 ) -> Result<Received, IntakeError> {
     let (files, blob) = (content.staging()?, content.staging()?);
     let (root, file) = (files.path().join("fs"), blob.path().join("blob"));
-    // Whatever this process's umask is: an archive may leave the root out.
+    // Set the mode regardless of the umask, because the archive may have no entry for its root.
     DirBuilder::new()
         .create(&root)
         .and_then(|()| fs::set_permissions(&root, fs::Permissions::from_mode(0o755)))
@@ -61,7 +61,7 @@ pub(crate) fn receive(
     Ok(Received { layer, files, blob })
 }
 
-/// The same for what is in a file.
+/// Unpacks a layer file into staging directories.
 pub(crate) fn receive_file(
     content: &Content,
     file: &Path,
@@ -79,7 +79,8 @@ pub(crate) fn receive_file(
     received
 }
 
-/// Sends all of a reader, from a thread of its own. Whoever takes it knows better why he did not take all.
+/// Streams `data` into `feed` from a blocking thread. A closed receiver is not an error, because it
+/// reports its own.
 pub(crate) fn pump(mut data: impl Read, feed: &mpsc::Sender<Feed>) -> io::Result<()> {
     loop {
         let mut piece = Vec::with_capacity(PIECE);
@@ -92,12 +93,13 @@ pub(crate) fn pump(mut data: impl Read, feed: &mpsc::Sender<Feed>) -> io::Result
 }
 
 impl Received {
-    /// Its files, until it is kept or dropped.
+    /// Returns the staged root directory, valid until the layer is committed or dropped.
     pub(crate) fn root(&self) -> PathBuf {
         self.files.path().join("fs")
     }
 
-    /// Makes the layer and its compressed form part of the store. Both must be leased.
+    /// Moves the layer and its compressed blob into the store. The caller must hold a lease on
+    /// both.
     pub(crate) fn keep(self, content: &Content) -> Result<Unpacked, ImageError> {
         let Self { layer, files, blob } = self;
         content.keep_blob(&layer.blob, &blob.path().join("blob"))?;

@@ -1,4 +1,4 @@
-//! What of this node's images others can have, as it changes.
+//! Watches the set of images that this node can serve to its peers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,14 +8,14 @@ use tokio::sync::watch;
 use crate::oci::digest::Digest;
 use crate::store::{ImageStore, Index};
 
-/// The manifests and indexes of all images that are here.
+/// A watcher of the manifest and index digests of all local images.
 #[derive(Debug)]
 pub struct Inventory {
     index: watch::Receiver<Arc<Index>>,
 }
 
 impl ImageStore {
-    /// Follows what is here.
+    /// Returns a watcher of the local images.
     #[must_use]
     pub fn inventory(&self) -> Inventory {
         let mut index = self.inner.catalog.watch();
@@ -25,9 +25,10 @@ impl ImageStore {
 }
 
 impl Inventory {
-    /// What is here now, as soon as it may be another than when this was last asked; at once for the first time.
+    /// Waits until the local images may have changed and returns their manifest and index digests.
+    /// The first call returns immediately.
     pub async fn next(&mut self) -> BTreeSet<Digest> {
-        // The store is gone with the agent: nothing changes any more.
+        // The store was dropped during shutdown, so there will be no more changes.
         if self.index.changed().await.is_err() {
             std::future::pending::<()>().await;
         }

@@ -1,4 +1,4 @@
-//! Where things are in a store's folder.
+//! The directory layout of the image store.
 
 use std::fs;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -18,7 +18,7 @@ impl Layout {
         Self { root: root.to_owned() }
     }
 
-    /// Makes the folders that are missing, for root's eyes only: layers hold set-user-id files.
+    /// Creates any missing directories with mode 0700, because layers contain setuid files.
     pub(crate) fn create(&self) -> Result<(), ImageError> {
         let folders = [
             self.root.clone(),
@@ -54,7 +54,7 @@ impl Layout {
         self.root.join("index.json")
     }
 
-    /// The index as it is before the disk has all of it.
+    /// Returns the path of the unsynced index.
     pub(crate) fn recent(&self) -> PathBuf {
         self.root.join("recent.json")
     }
@@ -67,7 +67,7 @@ impl Layout {
         self.root.join("blobs").join(digest.algorithm().name()).join(digest.hex())
     }
 
-    /// Where the blobs of the cluster's registry are, one folder for each kind of digest.
+    /// Returns the built-in registry's blob directories, one per digest algorithm.
     pub(crate) fn shelf(&self) -> [PathBuf; 2] {
         ["sha256", "sha512"].map(|algorithm| self.root.join("registry").join(algorithm))
     }
@@ -96,12 +96,12 @@ impl Layout {
         self.snapshots().join(id)
     }
 
-    /// What builds remember.
+    /// Returns the build cache directory.
     pub(crate) fn build(&self) -> PathBuf {
         self.root.join("build")
     }
 
-    /// The folders that git works in.
+    /// Returns the parent of Git's working directories.
     pub(crate) fn workshops(&self) -> PathBuf {
         self.root.join("workshops")
     }
@@ -119,7 +119,7 @@ impl Layout {
     }
 }
 
-/// The names in a folder, sorted. Those that aren't text are none of the store's.
+/// Returns the sorted names in a directory. Skips non-UTF-8 names, which the store never creates.
 pub(crate) fn names(folder: &Path) -> Result<Vec<String>, ImageError> {
     let failed = |error| ImageError::io("read", folder, error);
     let mut names = Vec::new();

@@ -1,12 +1,12 @@
-//! Content that work under way needs, before an image does.
+//! Leases protect content that an operation needs before any image refers to it.
 
 use std::sync::Arc;
 
 use super::Inner;
 use crate::oci::digest::Digest;
 
-/// Keeps blobs and layers, which need not be here yet, from being collected. Dropped, it has what
-/// nobody else needs collected.
+/// Protects blobs and layers from garbage collection, even before they are stored. Dropping it
+/// schedules a collection.
 pub(crate) struct Lease {
     store: Arc<Inner>,
     digests: Vec<Digest>,

@@ -9,56 +9,57 @@ use shoal_proto::NodeId;
 use super::Removed;
 use crate::oci::digest::Digest;
 
-/// Another node that has a blob, or is getting it.
+/// Another node that has a blob or is downloading it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// Who it is, by its certificate.
+    /// The node ID in the peer's certificate.
     pub node: NodeId,
-    /// Where it is to be found, as HOST:PORT.
+    /// The peer's address as `HOST:PORT`.
     pub address: String,
 }
 
-/// A blob that a node needs.
+/// A request for a blob from peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wanted {
-    /// Its digest.
+    /// The blob's digest.
     pub blob: Digest,
-    /// The manifest of the image that it is a part of, where it is none itself.
+    /// The manifest of the image that contains the blob, unless the blob is itself a manifest.
     pub manifest: Option<Digest>,
-    /// No registry gives it to this node: it is to have it from nodes that began later, too.
+    /// Whether peers are the last resort because no registry serves the blob. If so, nodes that
+    /// started downloading later are also eligible.
     pub is_last: bool,
-    /// The digest is a layer's own, and whichever blob holds it on a node will do.
+    /// Whether `blob` is a diff ID, so that any blob of that layer is acceptable.
     pub any_form: bool,
 }
 
-/// A part of a blob.
+/// A byte range of a blob.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Part {
-    /// Its bytes; none when they have not come to that node yet.
+    /// The data, which is empty if the peer has not received it yet.
     pub data: Bytes,
-    /// Bytes of the whole blob, where the node has it.
+    /// The total blob size in bytes, if the peer has the complete blob.
     pub size: Option<u64>,
 }
 
-/// What others know an image by.
+/// The digests and tags that identify an image across the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KnownAs {
-    /// Its manifest, and the indexes that it came by.
+    /// The digests of the image's manifest and of the indexes that led to it.
     pub documents: BTreeSet<Digest>,
-    /// Its names with a tag, in full.
+    /// The image's fully qualified tags.
     pub names: Vec<String>,
 }
 
-/// What is gone of an image.
+/// An event describing an image that was untagged or deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Removal {
     /// The image's id.
     pub id: Digest,
-    /// Names that it has lost, in their short form.
+    /// The removed tags, in short form.
     pub untagged: Vec<String>,
-    /// The image itself is gone.
+    /// Whether the image itself was deleted.
     pub is_deleted: bool,
-    /// Why, when nobody has asked for it; else empty.
+    /// The reason for an automatic removal. Empty if a user requested it.
     pub reason: &'static str,
 }
 
@@ -69,32 +70,33 @@ impl Removal {
     }
 }
 
-/// Why a node gives nothing.
+/// An error while reading a blob from a peer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
-    /// The blob has never come there, or is gone.
-    #[error("it does not have the blob")]
+    /// The peer does not have the blob.
+    #[error("the peer does not have the blob")]
     Missing,
-    /// It can't be reached, or has something else to say.
+    /// The peer is unreachable or returned another error.
     #[error("{0}")]
     Failed(String),
 }
 
-/// The other nodes of the cluster, as far as images go.
+/// The image store's interface to the other nodes of the cluster.
 pub trait Peers: Send + Sync {
-    /// Whom to ask for a blob, the best first. Nobody: this node is to get it elsewhere, and others are sent to it
-    /// meanwhile. `avoid`: nodes that did not serve.
+    /// Returns the peers to fetch a blob from, best first, excluding the nodes in `avoid`. An empty
+    /// list means that this node should fetch it from a registry, and other nodes are directed here
+    /// meanwhile.
     fn find<'a>(
         &'a self,
         wanted: &'a Wanted,
         avoid: &'a BTreeSet<NodeId>,
     ) -> BoxFuture<'a, Vec<Peer>>;
 
-    /// A part of a blob, from there on and not longer than that.
+    /// Reads up to `length` bytes of a blob from `peer`, starting at offset `at`.
     ///
     /// # Errors
     ///
-    /// The node does not have it, or does not answer.
+    /// Fails if the peer does not have the blob or does not respond.
     fn read<'a>(
         &'a self,
         peer: &'a Peer,
@@ -103,13 +105,13 @@ pub trait Peers: Send + Sync {
         length: u64,
     ) -> BoxFuture<'a, Result<Part, PeerError>>;
 
-    /// This node has a blob that it was looking for, or does not look for it any more.
+    /// Reports that this node has stopped fetching `blob`, and whether it now has it.
     fn ended(&self, blob: &Digest, has: bool);
 
-    /// Which images this node must keep, because a service needs them and too few others have them; nothing when
-    /// nobody is in reach who can say.
+    /// Returns, for each image, whether this node must keep it because a service needs it and too
+    /// few other nodes have it. Returns an empty list if no manager is reachable.
     fn needed<'a>(&'a self, images: &'a [KnownAs]) -> BoxFuture<'a, Vec<bool>>;
 
-    /// Images are gone from this node, for people to read of.
+    /// Reports removed images so that they appear as events.
     fn removed(&self, images: Vec<Removal>);
 }

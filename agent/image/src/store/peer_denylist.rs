@@ -1,4 +1,4 @@
-//! Nodes that are left alone for a while.
+//! A temporary denylist of peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use shoal_proto::NodeId;
 
-/// Nodes that have lied or did not answer, and until when nothing is asked of them.
+/// Peers that sent corrupt data or did not respond, each with the time its entry expires.
 #[derive(Debug, Default)]
 pub(crate) struct Shunned(Mutex<BTreeMap<NodeId, Instant>>);
 
@@ -17,7 +17,7 @@ impl Shunned {
         *until = (*until).max(Instant::now() + time);
     }
 
-    /// Those that it is so for now.
+    /// Returns the currently denylisted nodes.
     pub(crate) fn now(&self) -> BTreeSet<NodeId> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|_, until| *until > Instant::now());

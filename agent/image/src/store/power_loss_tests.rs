@@ -1,4 +1,4 @@
-//! What a power cut leaves of a store: the blocks of its disk, as they are in that moment.
+//! Crash consistency tests that simulate a power failure by copying a mounted disk image.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -14,14 +14,14 @@ use crate::registry::RegistryConfig;
 use crate::store::assemble::{Documents, Step, configuration, configuration_for};
 use crate::store::{ImageStore, Lease};
 
-/// Bytes of a disk.
+/// The disk size in bytes.
 const SIZE: u64 = 32 << 20;
 
-/// A disk of its own, in a file.
+/// A file-backed ext4 filesystem.
 struct Disk(TempDir);
 
 impl Disk {
-    /// None where nobody may mount one.
+    /// Returns `None` if a loop device cannot be mounted.
     fn new() -> Option<Self> {
         if !rustix::process::geteuid().is_root() {
             return None;
@@ -38,7 +38,8 @@ impl Disk {
         self.0.path().join(name)
     }
 
-    /// As XFS, it may have a file's new name before what is in it.
+    /// Mounts with `noauto_da_alloc` so that, as on XFS, a rename can be persisted before the
+    /// file's data.
     fn mount(&self, blocks: &str, at: &str) -> bool {
         fs::create_dir(self.path(at)).unwrap();
         let mut mount = Command::new("mount");
@@ -50,9 +51,9 @@ impl Disk {
         ImageStore::open(&self.path(at), RegistryConfig::default()).await.unwrap()
     }
 
-    /// The store as the next agent finds it.
+    /// Simulates a power failure and reopens the store.
     async fn cut_power(&self) -> ImageStore {
-        // Whoever has a file of his own written has all names written with it.
+        // An unrelated fsync commits the journal, and with it all pending directory changes.
         File::create(self.path("now/other")).unwrap().sync_all().unwrap();
         fs::copy(self.path("blocks"), self.path("left")).unwrap();
         assert!(self.mount("left", "then"));
@@ -70,7 +71,7 @@ impl Drop for Disk {
 }
 
 #[tokio::test]
-async fn what_the_registry_takes_of_an_image_is_whole() {
+async fn adopted_registry_blob_survives_power_cut() {
     let Some(disk) = Disk::new() else { return };
     let store = disk.open("now").await;
     let bytes = vec![7; 100_000];
@@ -84,7 +85,7 @@ async fn what_the_registry_takes_of_an_image_is_whole() {
 }
 
 #[tokio::test]
-async fn a_layer_that_is_packed_for_a_registry_is_still_its_images() {
+async fn layer_compressed_for_push_survives_power_cut() {
     let Some(disk) = Disk::new() else { return };
     let store = disk.open("now").await;
     let files = disk.path("now/files");

@@ -1,8 +1,8 @@
-//! Layers of pulls that were cancelled, cut off or killed. They are whole and checked, and who pulls again goes on with
-//! them: so they stay for a while though nothing needs them, and are the first to go when the disk fills.
+//! Retains the verified layers of cancelled or failed pulls for a while, so that a retry can reuse
+//! them. They are evicted first when the disk fills up.
 //!
-//! A file beside a layer says so, with the host's boot in which it was written: after a power cut the disk may lack what
-//! the layer's files held.
+//! A marker file next to each layer records the boot ID, because the layer's data may not survive a
+//! power failure.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,43 +15,43 @@ use super::content::{Content, Layer};
 use crate::oci::digest::Digest;
 
 const KEPT: Duration = Duration::from_secs(3600);
-/// Bytes of all of them: the oldest go first.
+/// Maximum total size of retained layers in bytes. The oldest are removed first.
 const MOST: u64 = 20 << 30;
 const MARK: &str = "pulled";
 
 impl Content {
-    /// A layer has come whole, for an image that may never be.
+    /// Retains a downloaded layer in case its pull does not complete.
     pub(crate) fn wait_for_image(&self, diff_id: &Digest) {
         let mut state = self.state();
         let Some(layer) = state.layers.get_mut(diff_id) else { return };
         if let Err(error) = fs::write(self.layout().layer(layer.number).join(MARK), boot()) {
-            tracing::debug!(%error, "a layer would not outlive the agent without its image");
+            tracing::debug!(%error, "cannot write the layer's retention marker");
         }
         layer.waits = Some(Instant::now() + KEPT);
     }
 
-    /// These wait no more: an image has them, or they are in the way.
+    /// Stops retaining `layers`, because an image now refers to them or their space is needed.
     pub(crate) fn wait_no_more(&self, layers: &[Digest]) {
         let mut state = self.state();
         for diff_id in layers {
             let Some(layer) = state.layers.get_mut(diff_id) else { continue };
-            // Else an agent that starts anew would take it for one that waits.
+            // Remove the marker so that a restarted agent does not retain the layer again.
             if layer.waits.take().is_some()
                 && let Err(error) = fs::remove_file(self.layout().layer(layer.number).join(MARK))
             {
-                tracing::debug!(%error, "a layer may stay longer than its image");
+                tracing::debug!(%error, "cannot remove the layer's retention marker");
             }
         }
     }
 
-    /// Those that wait.
+    /// Returns the retained layers.
     pub(crate) fn waiting(&self) -> Vec<Digest> {
         let state = self.state();
         let waiting = state.layers.iter().filter(|(_, layer)| layer.waits.is_some());
         waiting.map(|(diff_id, _)| diff_id.clone()).collect()
     }
 
-    /// Whether one has waited long enough.
+    /// Returns whether any layer's retention period has expired.
     pub(crate) fn is_overdue(&self) -> bool {
         let now = Instant::now();
         self.state().layers.values().any(|layer| layer.waits.is_some_and(|until| until <= now))
@@ -59,7 +59,7 @@ impl Content {
 }
 
 impl Inner {
-    /// Removes all that wait. Returns the bytes that the disk gets back.
+    /// Removes all retained layers and returns the bytes freed.
     pub(crate) fn drop_waiting(&self) -> u64 {
         let before = self.content.collected();
         self.content.wait_no_more(&self.content.waiting());
@@ -68,7 +68,7 @@ impl Inner {
     }
 }
 
-/// Until when a layer waits that an earlier run has left in that folder.
+/// Returns the retention deadline of a layer that a previous run left in the directory `layer`.
 pub(super) fn left_over(layer: &Path) -> Option<Instant> {
     let mark = layer.join(MARK);
     let is_whole = fs::read_to_string(&mark).ok()? == boot();
@@ -77,7 +77,7 @@ pub(super) fn left_over(layer: &Path) -> Option<Instant> {
     is_whole.then(|| Instant::now() + left)
 }
 
-/// Those that nothing needs and that stay all the same: the newest, as many as may.
+/// Returns the unreferenced layers to keep: the newest that fit within the size limit.
 pub(super) fn spared(
     layers: &mut BTreeMap<Digest, Layer>,
     blobs: &BTreeSet<Digest>,
@@ -100,7 +100,7 @@ pub(super) fn spared(
     waiting.into_iter().take_while(fits).map(|(_, diff_id, _)| diff_id).collect()
 }
 
-/// Tells the host's boots apart; a line.
+/// Returns the host's boot ID, including its trailing newline.
 pub(crate) fn boot() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
 }

@@ -1,7 +1,8 @@
-//! Snapshots: a writable layer on others, an image's mostly.
+//! Snapshots: writable overlay layers, usually on top of an image.
 //!
-//! What a snapshot stands on is in two symbolic links, `image` (an id, or `build`) and `layers`
-//! (numbers, the top first). A link's target is metadata, which comes to the disk with the folder.
+//! A snapshot's parents are stored in two symlinks: `image` (an image ID or `build`) and `layers`
+//! (layer numbers, topmost first). Symlink targets are metadata, so they are persisted together
+//! with the directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder};
@@ -16,51 +17,53 @@ use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::oci::image::Image;
 
-/// The longest id; the folder's name must leave room in the mount's options.
+/// Maximum length of a snapshot ID. The path must fit in the overlay mount options.
 const MAX_ID: usize = 128;
 
-/// Stands for the image of a build's command, which lasts no longer than the agent that runs it.
+/// The `image` link target of build snapshots, which are discarded when the agent restarts.
 const BUILD: &str = "build";
 
-/// An empty file beside a snapshot's folders.
+/// The marker file created by [`Snapshot::set_initialized`].
 const INITIALIZED: &str = "initialized";
 
-/// The folders of one overlay mount.
+/// The directories of one overlay mount.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
-    /// The image's layers, the top one first; never empty.
+    /// The lower directories, topmost first. Never empty.
     pub lower: Vec<PathBuf>,
-    /// What the container writes.
+    /// The upper directory, which receives the container's writes.
     pub upper: PathBuf,
-    /// Overlayfs's own, on the same file system.
+    /// The overlayfs work directory, on the same filesystem as `upper`.
     pub work: PathBuf,
-    /// Nobody needs what is written after the host's end: a build's command is not gone on with then.
+    /// Whether writes may be lost in a host crash. True for build steps, which are never resumed.
     pub is_volatile: bool,
 }
 
 impl Snapshot {
-    /// Notes that all is done that its container gets only once. That outlasts the agent, and a change of the snapshot's id.
+    /// Records that the container's one-time setup is complete. The marker survives agent restarts
+    /// and renames.
     ///
     /// # Errors
-    /// There is no room.
+    ///
+    /// Fails if the marker file cannot be created.
     pub fn set_initialized(&self) -> Result<(), ImageError> {
         let mark = self.upper.with_file_name(INITIALIZED);
         fs::write(&mark, "").map_err(|error| ImageError::io("create", &mark, error))
     }
 
-    /// Whether [`Self::set_initialized`] has said so.
+    /// Returns whether [`Self::set_initialized`] has been called.
     #[must_use]
     pub fn is_initialized(&self) -> bool {
         self.upper.with_file_name(INITIALIZED).exists()
     }
 }
 
-/// What a snapshot stands on.
+/// The image and layers that a snapshot is based on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Parents {
     /// Diff ids, lowest first.
     pub layers: Vec<Digest>,
-    /// The image whose layers these are, which is then in use; nothing for steps of a build.
+    /// The image that the layers belong to, which counts as in use. `None` for build steps.
     pub image: Option<Digest>,
 }
 
@@ -70,25 +73,25 @@ impl From<&Image> for Parents {
     }
 }
 
-/// What a snapshot needs.
+/// The in-memory record of a snapshot.
 #[derive(Debug, Clone)]
 pub(super) struct Holding {
-    /// Without layers that are gone.
+    /// The parents, excluding any missing layers.
     pub(super) parents: Parents,
-    /// The layers' numbers, the top first.
+    /// The layer numbers, topmost first.
     numbers: Vec<u64>,
-    /// All of its layers are there.
+    /// Whether all parent layers exist.
     pub(super) is_whole: bool,
 }
 
-/// What a snapshot's links say.
+/// The parsed targets of a snapshot's symlinks.
 pub(super) struct Links {
     image: Option<Digest>,
     pub(super) numbers: Vec<u64>,
 }
 
 impl Holding {
-    /// `diff_ids` are those of all layers, by their numbers.
+    /// Creates a record from a snapshot's symlinks. `diff_ids` maps layer numbers to diff IDs.
     pub(super) fn of(links: Links, diff_ids: &BTreeMap<u64, Digest>) -> Self {
         let Links { image, numbers } = links;
         let layers = numbers.iter().rev().filter_map(|number| diff_ids.get(number).cloned());
@@ -107,7 +110,7 @@ impl Content {
         if !is_id(id) {
             return Err(ImageError::SnapshotName(id.to_owned()));
         }
-        // Held throughout, so that no layer goes while its number is written down.
+        // Hold the lock throughout so that no layer is collected while its number is recorded.
         let mut state = self.state();
         let known = state.snapshots.get(id);
         if let Some(holding) = known {
@@ -134,7 +137,7 @@ impl Content {
         let holding = Holding { parents: parents.clone(), numbers, is_whole: true };
         let snapshot = snapshot(self.layout(), id, &holding);
         if is_broken {
-            // Its image was fetched again: the same layers have other numbers.
+            // The image was pulled again, so its layers have new numbers.
             let folder = self.layout().snapshot(id);
             let linked = link_anew(&folder, &holding.numbers);
             linked.map_err(|error| ImageError::io("change", &folder, error))?;
@@ -151,19 +154,19 @@ impl Content {
         Ok(snapshot)
     }
 
-    /// Whether a layer is gone that the snapshot stands on.
+    /// Returns whether a parent layer of the snapshot is missing.
     pub(crate) fn is_broken(&self, id: &str) -> bool {
         self.state().snapshots.get(id).is_some_and(|holding| !holding.is_whole)
     }
 
-    /// A snapshot's folders, and what it stands on.
+    /// Returns a snapshot's directories and parents.
     pub(crate) fn snapshot(&self, id: &str) -> Option<(Snapshot, Parents)> {
         let state = self.state();
         let holding = state.snapshots.get(id)?;
         Some((snapshot(self.layout(), id, holding), holding.parents.clone()))
     }
 
-    /// Gives a snapshot of that image another id, with all that was written to it.
+    /// Renames a snapshot if it is based on `image` and `to` is unused.
     pub(crate) fn rename_snapshot(
         &self,
         from: &str,
@@ -205,7 +208,7 @@ impl Content {
         from.map(|(id, _)| id).take_while(|id| id.starts_with(prefix)).cloned().collect()
     }
 
-    /// The snapshots of an image.
+    /// Returns the IDs of the snapshots that are based on `image`.
     pub(crate) fn users(&self, image: &Digest) -> Vec<String> {
         let state = self.state();
         let of = state
@@ -216,7 +219,8 @@ impl Content {
     }
 }
 
-/// Reads what all snapshots stand on. A folder that has no files of a container's is none.
+/// Reads the parents of all snapshots. Discards build snapshots and invalid directories that hold
+/// no container data.
 pub(super) fn read_all(
     layout: &Layout,
     janitor: &Janitor,
@@ -234,14 +238,14 @@ pub(super) fn read_all(
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     janitor.discard(&folder)?
                 }
-                _ => tracing::error!(path = %folder.display(), "it is not known what it stands on"),
+                _ => tracing::error!(path = %folder.display(), "cannot determine the snapshot's parent layers"),
             },
         }
     }
     Ok(snapshots)
 }
 
-/// None for one without them.
+/// Reads a snapshot's symlinks. Returns `None` if `layers` is missing or invalid.
 fn read(folder: &Path) -> Result<Option<Links>, ImageError> {
     let target = |name: &str| {
         let path = folder.join(name);
@@ -262,7 +266,7 @@ fn read(folder: &Path) -> Result<Option<Links>, ImageError> {
 
 fn snapshot(layout: &Layout, id: &str, holding: &Holding) -> Snapshot {
     let folder = layout.snapshot(id);
-    // Overlayfs refuses a folder twice. The upper one has all that the lower one has.
+    // Overlayfs rejects duplicate directories. The topmost occurrence is sufficient.
     let mut seen = BTreeSet::new();
     let distinct = holding.numbers.iter().filter(|number| seen.insert(**number));
     let mut lower: Vec<_> = distinct.map(|number| layout.layer_files(*number)).collect();
@@ -273,7 +277,8 @@ fn snapshot(layout: &Layout, id: &str, holding: &Holding) -> Snapshot {
     Snapshot { lower, upper: folder.join("upper"), work: folder.join("work"), is_volatile }
 }
 
-/// An overlay's root has the owner and mode of its upper folder, so that gets the image's.
+/// Creates a snapshot directory. `upper` gets the owner and mode of the image's root, because the
+/// overlay root takes them from it.
 fn make(folder: &Path, top: &Path, image: Option<&Digest>, numbers: &[u64]) -> io::Result<()> {
     DirBuilder::new().mode(0o700).create(folder.join("work"))?;
     let upper = folder.join("upper");
@@ -285,13 +290,13 @@ fn make(folder: &Path, top: &Path, image: Option<&Digest>, numbers: &[u64]) -> i
     symlink(as_target(numbers), folder.join("layers"))
 }
 
-/// A link can't be empty: the dot stands for no layers.
+/// Encodes layer numbers as a symlink target. The leading dot keeps it non-empty.
 fn as_target(numbers: &[u64]) -> String {
     let numbers: Vec<String> = numbers.iter().map(|number| format!("{number:x}")).collect();
     format!(".{}", numbers.join("."))
 }
 
-/// Has a snapshot stand on those. Whenever this ends, it has the old link or the new one.
+/// Atomically replaces a snapshot's `layers` symlink.
 fn link_anew(folder: &Path, numbers: &[u64]) -> io::Result<()> {
     let new = folder.join("layers.new");
     match fs::remove_file(&new) {
@@ -301,8 +306,8 @@ fn link_anew(folder: &Path, numbers: &[u64]) -> io::Result<()> {
     fs::rename(new, folder.join("layers"))
 }
 
-/// One plain name, which no other meaning hides in: no dots first, no colon, which separates the
-/// folders of an overlay's options.
+/// Returns whether `id` is a safe directory name. In particular it has no leading dot and no colon,
+/// which separates paths in overlay options.
 fn is_id(id: &str) -> bool {
     id.len() <= MAX_ID
         && id.bytes().next().is_some_and(|b| b.is_ascii_alphanumeric())

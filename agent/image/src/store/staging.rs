@@ -1,10 +1,10 @@
-//! A folder for work under way, gone with whoever does it.
+//! Temporary directories for operations in progress.
 
 use std::path::{Path, PathBuf};
 
 use super::background_delete::Janitor;
 
-/// A folder in `tmp`. Dropped, it goes to the trash with everything that is still in it.
+/// A directory in `tmp` that is moved to the trash when dropped.
 #[derive(Debug)]
 pub(crate) struct Staging {
     path: PathBuf,
@@ -24,7 +24,7 @@ impl Staging {
 impl Drop for Staging {
     fn drop(&mut self) {
         if let Err(error) = self.janitor.discard(&self.path) {
-            tracing::warn!(%error, "interrupted work stays until the next start");
+            tracing::warn!(%error, "cannot remove staging directory; it will be removed at the next start");
         }
     }
 }

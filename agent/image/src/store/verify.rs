@@ -1,4 +1,4 @@
-//! Looks whether all that is here is still what its digests say.
+//! Verifies stored images against their digests.
 
 use std::io::{self, Write};
 
@@ -9,27 +9,28 @@ use crate::store::ingest::{IntakeError, receive_file};
 use crate::store::{ImageStore, Inner, Lease};
 use crate::task::cancel::Stop;
 
-/// Content that is not what it should be.
+/// A corruption found in an image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Damage {
-    /// The image, by its id.
+    /// The image ID.
     pub image: Digest,
-    /// What is wrong with what.
+    /// A description of the corruption.
     pub reason: String,
 }
 
 impl ImageStore {
-    /// Reads all of an image, or of all images, again: its documents, its layers' archives, and the files that
-    /// were unpacked of them. Takes as long as unpacking it did, and as much of the disk as one layer. Dropped, it stops.
+    /// Verifies the metadata, layer blobs and unpacked files of one image, or of all images if
+    /// `name` is `None`. This takes as long as unpacking and needs space for one layer. Dropping
+    /// the future cancels it.
     ///
     /// # Errors
     ///
-    /// When there is no such image, or there is no room to look.
+    /// Fails if the image does not exist or the disk is full.
     pub async fn verify(&self, name: Option<&str>) -> Result<Vec<Damage>, ImageError> {
         let name = name.map(str::to_owned);
         let stop = Stop::default();
         let _waiting = stop.when_dropped();
-        self.blocking("to verify", move |store| {
+        self.blocking("the images to verify", move |store| {
             let index = store.catalog.current();
             let mut images = index.images.clone();
             if let Some(name) = name {
@@ -41,7 +42,7 @@ impl ImageStore {
             for (id, record) in images {
                 let parts = record.layers.iter().chain(&record.documents).chain([&id]);
                 let _lease = Lease::new(store, parts.cloned().collect());
-                // It may have gone since, to make room for the look at another.
+                // The image may have been evicted to free space for verifying another.
                 if !store.catalog.current().images.contains_key(&id) {
                     continue;
                 }
@@ -49,7 +50,7 @@ impl ImageStore {
                 for document in record.documents.iter().chain([&id]) {
                     let bytes = store.content.read_blob(document);
                     if !bytes.is_ok_and(|bytes| document.matches(&bytes)) {
-                        found.push(format!("document {document} is not what its digest says"));
+                        found.push(format!("document {document} does not match its digest"));
                     }
                 }
                 for layer in record.layers.iter().filter(|layer| seen.insert((*layer).clone())) {
@@ -66,19 +67,19 @@ impl ImageStore {
 }
 
 impl Inner {
-    /// What is wrong with a layer.
+    /// Verifies a layer and returns a description of any corruption.
     fn look_at_layer(&self, diff_id: &Digest, stop: &Stop) -> Result<Option<String>, ImageError> {
         let (Some(blob), Some(root)) =
             (self.content.layer_blob(diff_id), self.content.layer_files(diff_id))
         else {
-            return Ok(Some(format!("layer {diff_id} is gone")));
+            return Ok(Some(format!("layer {diff_id} is missing")));
         };
         if !self.content.has_blob(&blob.digest) {
-            // It was made here, and its files are all that there is of it.
+            // A locally built layer has no blob, so verify it by packing its files.
             let same = self.open_layer(diff_id, &blob).map(drop);
             return match same {
                 Err(ImageError::ContentGone { .. }) => Ok(Some(format!(
-                    "the files of layer {diff_id} are not those that it was made of"
+                    "the files of layer {diff_id} have changed since it was built"
                 ))),
                 same => same.map(|()| None),
             };
@@ -106,12 +107,13 @@ impl Inner {
         match (digest(&root), digest(&again.root())) {
             (Ok(own), Ok(new)) if own == new => Ok(None),
             (Err(error), _) => Ok(Some(format!("the files of layer {diff_id}: {error}"))),
-            _ => Ok(Some(format!("the files of layer {diff_id} are not those of its archive"))),
+            _ => Ok(Some(format!("the files of layer {diff_id} do not match its archive"))),
         }
     }
 }
 
-/// Until nobody waits for it: a small layer can have holes for years.
+/// A cancellable hashing writer. A small layer can contain sparse files that would take years to
+/// hash.
 struct Hashed<'a>(Hasher, &'a Stop);
 
 impl Write for Hashed<'_> {

@@ -1,9 +1,10 @@
-//! What may take seconds in the midst of a task, such as work on a Dockerfile's text or a wait for whoever waits for the
-//! disk: the threads of tasks are the whole node's.
+//! Runs blocking work, such as parsing a Dockerfile or waiting on a lock held during disk I/O,
+//! without stalling the node's shared async runtime.
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// Does the work here, while another thread takes over the tasks of this one, if it has any.
+/// Runs `work` on the current thread, after handing the thread's other async tasks to another
+/// worker if possible.
 pub(crate) fn aside<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|handle| handle.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),

@@ -1,19 +1,19 @@
-//! Tells threads that nobody waits for their work any more: unlike a task, a thread can't be dropped.
+//! Cooperative cancellation for blocking threads, which cannot be cancelled by dropping a future.
 
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Clones are one.
+/// A cancellation flag. Clones share the flag.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Stop(Arc<AtomicBool>);
 
-/// The work is not wanted any more.
+/// The error returned after cancellation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the work was stopped")]
+#[error("the operation was cancelled")]
 pub(crate) struct Stopped;
 
-/// Stops when it is dropped.
+/// A guard that cancels the operation when dropped.
 #[derive(Debug)]
 pub(crate) struct Waiting(Stop);
 
@@ -22,7 +22,8 @@ impl Stop {
         if self.0.load(Ordering::Relaxed) { Err(Stopped) } else { Ok(()) }
     }
 
-    /// Ends what comes from a reader as well: a small archive can hold zeros for hours.
+    /// Wraps a reader so that it fails after cancellation. A small archive can take hours to
+    /// decompress.
     pub(crate) fn around<R: Read>(&self, reader: R) -> Stoppable<R> {
         Stoppable { reader, stop: self.clone() }
     }
@@ -32,7 +33,7 @@ impl Stop {
     }
 }
 
-/// See [`Stop::around`].
+/// The reader returned by [`Stop::around`].
 pub(crate) struct Stoppable<R> {
     reader: R,
     stop: Stop,

@@ -1,7 +1,7 @@
-//! Work that many ask for at the same time and that is done once.
+//! Deduplicates concurrent requests for the same work (the "singleflight" pattern).
 //!
-//! The work runs in a task of its own, so that it outlives the one who began it as long as others
-//! wait. When nobody waits any more it is aborted.
+//! The work runs in its own task, so it continues if the first caller goes away. It is aborted when
+//! the last waiter is dropped.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -10,12 +10,12 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-/// Work under way, by what it makes. `P` is what can be seen of it meanwhile.
+/// In-flight operations by key. `P` is the progress state shared with waiters.
 pub(crate) struct Flights<K, V, P> {
     open: Mutex<HashMap<K, Weak<Flight<V, P>>>>,
 }
 
-/// One piece of work, held by everyone who waits for it.
+/// One in-flight operation, shared by all of its waiters.
 pub(crate) struct Flight<V, P> {
     pub(crate) progress: Arc<P>,
     result: watch::Receiver<Option<V>>,
@@ -29,7 +29,7 @@ impl<V, P> Drop for Flight<V, P> {
 }
 
 impl<V: Clone + Send + Sync + 'static, P> Flight<V, P> {
-    /// The result; nothing when the work has panicked.
+    /// Waits for the result. Returns `None` if the task panicked.
     pub(crate) async fn wait(&self) -> Option<V> {
         let mut result = self.result.clone();
         let result = result.wait_for(Option::is_some).await.ok()?;
@@ -42,8 +42,8 @@ impl<K: Eq + Hash, V: Send + Sync + 'static, P: Default> Flights<K, V, P> {
         Self { open: Mutex::new(HashMap::new()) }
     }
 
-    /// Joins the work for a key, or begins it. Returns whether it was begun here. Work that has
-    /// ended is not joined: what it made may be gone.
+    /// Joins the operation for `key` or starts it, and returns whether this call started it.
+    /// Finished operations are not reused, because their results may have been removed.
     pub(crate) fn join<F>(
         &self,
         key: K,
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn fifty_wait_and_one_works() {
+    async fn concurrent_waiters_share_one_run() {
         let flights = Flights::<u8, usize, ()>::new();
         let runs = Arc::new(AtomicUsize::new(0));
         let begin = || {
@@ -94,7 +94,7 @@ mod tests {
         for waiter in waiters {
             assert_eq!(waiter.wait().await, Some(1));
         }
-        assert!(flights.join(7, begin()).1, "work that has ended is begun again");
+        assert!(flights.join(7, begin()).1, "finished work should be started again");
     }
 
     #[tokio::test]

@@ -1,6 +1,6 @@
-//! Pulls: from a name to an image that is here, whole and verified.
+//! Pulls and verifies images.
 //!
-//! One task does the work for all who ask for the same thing; each of them hears of its progress.
+//! Concurrent pulls of the same image share one task, and every caller receives its progress.
 
 mod layer;
 
@@ -23,25 +23,27 @@ use crate::store::assemble::Documents;
 use crate::store::{ImageStore, Inner, Lease};
 use crate::transfer::source_chain::Supply;
 
-/// What is known of an image, checked, before its layers are fetched.
+/// The verified manifests of an image whose layers have not been fetched yet.
 struct Plan {
-    /// What the name means there: an index or a manifest.
+    /// The digest of the index or manifest that the reference resolves to.
     top: Digest,
     manifest: Manifest,
-    /// Its manifest, and the index if there is one.
+    /// The manifest, followed by the index if there is one.
     documents: Vec<(Digest, Bytes)>,
 }
 
 impl ImageStore {
-    /// Fetches an image from its registry, unless it is here, and tells `progress` about it. What
-    /// others are pulling at the same time with the same logins is shared. Dropped, it stops; layers that
-    /// have come whole wait an hour for the next pull that needs them. A tag before a digest is anybody's word, and the image
-    /// does not get it: see [`Self::adopt_tag`].
+    /// Pulls an image and reports to `progress`. Concurrent pulls with the same credentials are
+    /// shared.
+    ///
+    /// Dropping the future cancels the pull. Completed layers are kept for an hour for the next
+    /// attempt. The tag in `NAME:TAG@DIGEST` is unverified and is not applied; see
+    /// [`Self::adopt_tag`].
     ///
     /// # Errors
     ///
-    /// When the registry can't be reached, doesn't have or give the image, has no variant of it for
-    /// the platform, or what it gives is damaged; when the disk is full.
+    /// Fails if the registry is unreachable, denies access, lacks the image or platform, or serves
+    /// corrupt data, or if the disk is full.
     pub async fn pull(
         &self,
         reference: &Reference,
@@ -63,30 +65,32 @@ impl ImageStore {
 }
 
 impl ImageStore {
-    /// Asks a registry, called as in image names, whether it takes the credentials. Nothing is kept.
+    /// Verifies `credentials` against a registry without storing them. `registry` is written as in
+    /// an image name.
     ///
     /// # Errors
     ///
-    /// When it refuses them or can't be reached.
+    /// Fails if the registry rejects the credentials or is unreachable.
     pub async fn check_login(
         &self,
         registry: &str,
         credentials: Credentials,
     ) -> Result<(), ImageError> {
-        // Names of registries are checked with the images'.
+        // Validate the registry name by parsing it as part of a reference.
         let reference = format!("{registry}/image").parse::<Reference>()?;
         let checked = self.inner.registries.check_login(reference.registry(), credentials);
         Ok(checked.await?)
     }
 }
 
-/// Another node may be getting just now what this one finds nowhere: it may reach a registry that this one
-/// does not.
+/// Number of retries when no source has the image. A node that can reach the registry may be about
+/// to pull it.
 const TRIES: usize = 3;
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The shared work. Returns the image's id. Layers get their room as they come, since their sizes are the registry's word;
-/// it is done once more where the disk was too full even to begin.
+/// Pulls an image with retries and returns its ID. Space is reclaimed as layers arrive, because the
+/// sizes that a registry declares are untrusted. If the disk was too full to start, evicts images
+/// and retries once.
 async fn pull_with_room(
     store: Arc<Inner>,
     reference: Reference,
@@ -169,7 +173,7 @@ async fn pull(
     }))
     .await;
     if matches!(fetched, Err(ImageError::DiskFull { .. })) {
-        // Those that have come take the room that is missing.
+        // Release the downloaded layers, because their space is needed.
         store.content.wait_no_more(&diff_ids);
     }
     fetched?;
@@ -185,7 +189,7 @@ async fn pull(
             if let Some(signed) = signed {
                 signed.keep(store, &id)?;
             }
-            // Held by this thread, which goes on even if nobody waits for the pull any more.
+            // This thread owns the leases because it continues even if the pull is cancelled.
             drop((blob_lease, layer_lease));
             Ok(())
         })
@@ -194,7 +198,7 @@ async fn pull(
     Ok(id)
 }
 
-/// The image that a digest pins, if it is here: then there is nothing to ask a registry.
+/// Returns the local image for a digest reference, in which case no registry request is needed.
 fn pinned_here(
     store: &Inner,
     reference: &Reference,
@@ -207,7 +211,7 @@ fn pinned_here(
     platform.rank(&record.platform).map(|_| (id, digest.clone()))
 }
 
-/// Finds out what the image is.
+/// Resolves the reference to the manifest for `platform`.
 async fn plan(
     supply: &Supply,
     reference: &Reference,
@@ -243,6 +247,6 @@ async fn plan(
             manifest,
             documents: vec![(own.digest, own.bytes), (top.digest, top.bytes)],
         }),
-        Document::Index(_) => Err(broken(ManifestError::Type("an index in an index".to_owned()))),
+        Document::Index(_) => Err(broken(ManifestError::Type("nested index".to_owned()))),
     }
 }

@@ -1,5 +1,5 @@
-//! Pushes: from an image that is here to a registry, which is sent what it does not have. Layers that were made here
-//! are compressed for it, and each goes as soon as it is ready.
+//! Pushes local images to a registry, uploading only missing blobs. Locally built layers are
+//! compressed first, and each is uploaded as soon as it is ready.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,16 +18,16 @@ use crate::progress::{Board, LayerState, PullEvent, Row, follow};
 use crate::registry::{Logins, Session};
 use crate::store::{ImageStore, Index, Inner, LayerBlob, Lease, assemble};
 
-/// Blobs that are sent at once, as in Docker.
+/// Maximum number of concurrent uploads, as in Docker.
 const UPLOADS: usize = 5;
 
 impl ImageStore {
-    /// Sends an image to the registry that its name says, and tells `progress` about it. Returns the digest
-    /// that the registry knows it by. Dropped, it stops; what the registry has by then stays there.
+    /// Pushes an image to the registry in its name, reports to `progress` and returns the pushed
+    /// digest. Dropping the future cancels the push, and uploaded blobs remain in the registry.
     ///
     /// # Errors
     ///
-    /// When there is no such image here, or the registry can't be reached or does not take it.
+    /// Fails if the image does not exist locally, or if the registry is unreachable or rejects it.
     pub async fn push(
         &self,
         reference: &Reference,
@@ -66,7 +66,8 @@ async fn push(
     let readable: BTreeSet<&String> = others.iter().flatten().collect();
     let session = store.registries.session_to_push(reference, &readable, logins).await?;
     let transfer = Transfer::new(store, &session);
-    // First what is small: who may not push there is told so before anything is compressed.
+    // Upload the small configs first, so that a permission error is reported before any layer is
+    // compressed.
     for id in &ids {
         transfer.send_config(id).await?;
     }
@@ -79,7 +80,7 @@ async fn push(
         let top = index.top(reference);
         let mut bundle =
             store.blocking(&name, move |store| store.bundle(&id, top.as_ref())).await?;
-        // So it keeps its digest, and with that its signatures.
+        // Reuse the original manifest if possible, which preserves its digest and signatures.
         if let Some(original) = bundle.original.take()
             && transfer.finds_all_of(&original, &readable).await?
         {
@@ -103,7 +104,7 @@ async fn push(
     let keep = move |store: &Arc<Inner>| {
         store.keep_manifests(&bundles, list.as_ref())?;
         store.add(|index| {
-            // It may have been removed meanwhile, or the tag be another's.
+            // The image may have been removed or retagged during the push.
             if index.by_reference(&names[1]).as_ref() == Some(&id) {
                 index.add_names(&id, &names, &top, SystemTime::now());
             }
@@ -115,7 +116,7 @@ async fn push(
     Ok(digest)
 }
 
-/// The layers of images, each once, lowest first.
+/// Returns the distinct layers of the images, lowest first.
 fn layers(index: &Index, ids: &[Digest]) -> Vec<Digest> {
     let all = ids.iter().filter_map(|id| index.images.get(id)).flat_map(|image| &image.layers);
     distinct(all).cloned().collect()
@@ -126,11 +127,11 @@ fn distinct<'a>(all: impl Iterator<Item = &'a Digest>) -> impl Iterator<Item = &
     all.filter(move |digest| seen.insert(*digest))
 }
 
-/// An image's parts on their way to a repository.
+/// Uploads the blobs of an image to one repository.
 struct Transfer<'a> {
     store: &'a Arc<Inner>,
     session: &'a Session,
-    /// One for each core.
+    /// Limits concurrent compression to one layer per core.
     packing: Semaphore,
     sending: Semaphore,
 }
@@ -152,7 +153,8 @@ impl<'a> Transfer<'a> {
         Ok(())
     }
 
-    /// Whether the repository has all layers that a manifest names, by itself or of one of `others`.
+    /// Returns whether the repository has every layer of the manifest or can mount it from
+    /// `others`.
     async fn finds_all_of(
         &self,
         own: &[u8],
@@ -168,7 +170,8 @@ impl<'a> Transfer<'a> {
         Ok(true)
     }
 
-    /// `others`: repositories of the registry that may have the layer.
+    /// Compresses a layer if necessary and uploads it. `others` are candidate repositories for a
+    /// cross-repository mount.
     async fn send_layer(
         &self,
         layer: &Digest,
@@ -198,10 +201,10 @@ impl<'a> Transfer<'a> {
     }
 }
 
-/// An index, and the ids of the images in it: each once, however often it is listed.
+/// An optional index and the distinct IDs of the images to push.
 type Listed = (Option<(Digest, Bytes)>, Vec<Digest>);
 
-/// An index of images as they are packed by now.
+/// Regenerates the index if any of its manifest digests has changed.
 fn renewed(list: (Digest, Bytes), bundles: &[Bundle], index: &Index) -> (Digest, Bytes) {
     let is_same = match manifest::read(None, &list.1) {
         Ok(Document::Index(old)) => {
@@ -219,8 +222,8 @@ fn renewed(list: (Digest, Bytes), bundles: &[Bundle], index: &Index) -> (Digest,
 }
 
 impl Inner {
-    /// `top`, if it is an index, with the ids of all images in that; none and the image's own when some of them are not in
-    /// `index`.
+    /// Returns the index `top` with all of its images if they are all local. Otherwise returns just
+    /// the image `id`.
     fn listed_with(
         &self,
         index: &Index,

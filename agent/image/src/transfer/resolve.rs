@@ -1,4 +1,4 @@
-//! What a tag means, so that all nodes have the same bytes.
+//! Resolves tags to digests so that all nodes run the same image.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -10,26 +10,27 @@ use crate::oci::reference::Reference;
 use crate::registry::{Logins, RegistryError, Sources};
 use crate::store::{ImageStore, Inner};
 
-/// Whoever waits for the answer has something else in mind.
+/// Timeout for resolving a tag. It is short because resolution blocks a larger operation.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What a name was found to mean.
+/// The result of resolving a reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pinned {
-    /// Of a manifest, or of an index.
+    /// The digest of the manifest or index.
     pub digest: Digest,
-    /// The registry is away, and has said so some time ago.
+    /// Whether this is the last known digest, used because the registry could not resolve the tag.
     pub is_remembered: bool,
 }
 
 impl ImageStore {
-    /// The digest by which all nodes have the same bytes under a name: what its registry says now, or what
-    /// it has said last when it is away and the image is here. An image that was made here is known by its manifest,
-    /// and other nodes have it from this one.
+    /// Resolves a reference to the digest that all nodes should use.
+    ///
+    /// If the registry is unavailable and the image is local, the last known digest is used. A
+    /// locally built image resolves to its own manifest, and other nodes fetch it from this node.
     ///
     /// # Errors
     ///
-    /// When the registry does not have the image, or does not say so.
+    /// Fails if the registry lacks the image or is unavailable, and there is no local fallback.
     pub async fn pin(&self, reference: &Reference, logins: &Logins) -> Result<Pinned, ImageError> {
         let known = |digest| Pinned { digest, is_remembered: false };
         if let Some(digest) = reference.digest() {
@@ -47,7 +48,7 @@ impl ImageStore {
         }
         let asked = self.ask_digest(reference, logins).await;
         asked.map(known).or_else(|error| {
-            // It may be of another node, where it was made, and no registry have it.
+            // The image may have been built on another node and never pushed.
             let is_only_here = pulled == Some(SystemTime::UNIX_EPOCH);
             let last =
                 index.digest_at_registry(reference).filter(|_| error.is_away() || is_only_here);
@@ -56,12 +57,13 @@ impl ImageStore {
         })
     }
 
-    /// Gives the image of `NAME:TAG@DIGEST` that tag, where it is here, and no image that was made here has it. For names
-    /// that the cluster vouches for: no registry is asked.
+    /// Applies the tag of `NAME:TAG@DIGEST` to the local image, unless a locally built image has
+    /// that tag. The registry is not consulted, so use this only for references that the cluster
+    /// has resolved.
     ///
     /// # Errors
     ///
-    /// When the list of images can't be written.
+    /// Fails if the index cannot be written.
     pub async fn adopt_tag(&self, pinned: &Reference) -> Result<(), ImageError> {
         let Some((top, tag)) = pinned.digest().cloned().zip(pinned.without_digest()) else {
             return Ok(());
@@ -78,7 +80,7 @@ impl ImageStore {
         self.blocking(&name, adopt).await
     }
 
-    /// What its registry says that a tag means, whatever has that name here.
+    /// Resolves a tag at its registry, ignoring local images.
     pub(crate) async fn ask_digest(
         &self,
         reference: &Reference,
@@ -94,8 +96,9 @@ impl ImageStore {
 }
 
 impl Inner {
-    /// The manifest that a name of an image was given with, while other nodes can have all that it names. A push of any
-    /// image compresses the layers that this one has too: that is no reason to replace its tasks.
+    /// Returns the manifest that `name` was previously pinned to, if peers can still fetch all of
+    /// its blobs. Pushing another image may compress shared layers, which must not change this
+    /// digest and cause tasks to be replaced.
     pub(crate) fn pinned_before(&self, name: &Reference, id: &Digest) -> Option<Digest> {
         let index = self.catalog.current();
         let top = index.top(name).filter(|_| index.by_reference(name).as_ref() == Some(id))?;
@@ -110,7 +113,7 @@ impl Inner {
             .then_some(top)
     }
 
-    /// The digest of a manifest of an image all of whose blobs are here.
+    /// Returns the digest of a manifest for the image whose blobs are all available locally.
     fn manifest_to_pass_on(self: &Arc<Self>, id: &Digest) -> Result<Digest, ImageError> {
         let bundle = self.bundle(id, None)?;
         self.keep_manifests(std::slice::from_ref(&bundle), None)?;

@@ -1,5 +1,5 @@
-//! Where the parts of an image come from: this node, the others, mirrors, the registry, in this order. Each of them has
-//! its own credentials, and its failures are remembered by themselves.
+//! Fetches image content from the local store, peers, mirrors and the registry, in that order. Each
+//! source has its own credentials and failure tracking.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -20,29 +20,32 @@ use crate::store::ingest::IntakeError;
 use crate::store::peer_client::Wanted;
 use crate::store::{Inner, Lease};
 
-/// In a crowd one gets a document from the registry, and the others wait for that one.
+/// How long to wait for a document from peers. When many nodes pull at once, one fetches it from
+/// the registry and the others wait.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// When the registry has failed this node, it may be that it fails all.
+/// How long to wait for peers after the registry has failed. It is short because the registry may
+/// be failing for them too.
 const LAST_PATIENCE: Duration = Duration::from_secs(10);
-/// How often nodes may spoil a blob before it is had without them: all together, and then one by one.
+/// Number of corrupt transfers of a blob after which peers are bypassed. After the first, peers are
+/// tried one at a time.
 pub(crate) const MOST_SPOILT: usize = 5;
 
-/// The sources of one image.
+/// The content sources for one image pull.
 pub(crate) struct Supply {
     store: Arc<Inner>,
     registry: Sources,
-    /// Whoever has the image has all its blobs.
+    /// The image's manifest digest. A peer that has the image has all of its blobs.
     manifest: OnceLock<Digest>,
-    /// Documents that others get from here before the image is whole.
+    /// Leases on documents that peers can fetch before the pull completes.
     passed_on: Mutex<Vec<Lease>>,
-    /// Blobs of which nodes have sent something else.
+    /// The blobs for which peers have sent corrupt data.
     spoilt: Mutex<BTreeMap<Digest, Spoilt>>,
 }
 
 #[derive(Default)]
 struct Spoilt {
     times: usize,
-    /// It has not been asked for again.
+    /// Whether the latest failure has not been retried yet.
     is_new: bool,
 }
 
@@ -57,12 +60,13 @@ impl Supply {
         }
     }
 
-    /// Says which image the blobs are of.
+    /// Sets the manifest that subsequent blobs belong to.
     pub(crate) fn is_of(&self, manifest: &Digest) {
         let _ = self.manifest.set(manifest.clone());
     }
 
-    /// Looks for a blob at other nodes, which are sent here for it meanwhile. Nothing without other nodes.
+    /// Starts fetching a blob from peers. Returns `None` if there are no peers or they have
+    /// corrupted it too often.
     pub(crate) fn search(&self, blob: &Digest) -> Option<Search> {
         let peers = self.store.peers.get()?;
         let spoilt = self.spoilt().get(blob).map_or(0, |spoilt| spoilt.times);
@@ -72,8 +76,8 @@ impl Supply {
         (spoilt < MOST_SPOILT).then(search)
     }
 
-    /// Looks for a layer by its own digest. Nodes have it in different forms, so one alone is asked, and none is to wait for
-    /// this one.
+    /// Starts fetching a layer by diff ID. Peers may compress it differently, so only one peer is
+    /// used and no peer waits for this node.
     pub(crate) async fn search_layer(&self, diff_id: &Digest) -> Option<Search> {
         let manifest = self.manifest.get().cloned();
         let wanted = Wanted { blob: diff_id.clone(), manifest, is_last: true, any_form: true };
@@ -86,7 +90,8 @@ impl Supply {
         self.spoilt.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A manifest or an index, by tag or digest; checked. What a tag means only its registry says.
+    /// Fetches and verifies a manifest or index by tag or digest. Peers are never trusted to
+    /// resolve a tag.
     pub(crate) async fn document(
         &self,
         version: Result<&str, &Digest>,
@@ -97,7 +102,7 @@ impl Supply {
             Ok(_) if self.store.peers.get().is_none() => {
                 return Ok(self.registry.document(version).await?);
             }
-            // Registries count who gets a manifest, and not who asks which one it is.
+            // Resolve with HEAD, because registry rate limits count only manifest downloads.
             Ok(tag) => {
                 known = self.registry.digest(tag).await?;
                 &known
@@ -106,7 +111,7 @@ impl Supply {
         self.small(digest, MAX_DOCUMENT, self.registry.document(Err(digest))).await
     }
 
-    /// A configuration, checked.
+    /// Fetches and verifies an image config.
     pub(crate) async fn config(&self, config: &Blob) -> Result<Bytes, ImageError> {
         let (digest, longest) = (&config.digest, config.size.min(MAX_DOCUMENT));
         let at_registry = async {
@@ -142,7 +147,7 @@ impl Supply {
         Ok(fetched)
     }
 
-    /// A document that this node has.
+    /// Reads a document from the local store, if present.
     async fn here(&self, digest: &Digest) -> Result<Option<Bytes>, ImageError> {
         if !self.store.content.has_blob(digest) {
             return Ok(None);
@@ -152,20 +157,20 @@ impl Supply {
         Ok(Some(self.store.blocking(digest.as_str(), read).await?.into()))
     }
 
-    /// Others get a document from here before the image is whole.
+    /// Stores a document early so that peers can fetch it during the pull.
     async fn pass_on(&self, search: Search, digest: &Digest, bytes: &Bytes) {
         let lease = Lease::new(&self.store, vec![digest.clone()]);
         let (name, bytes) = (digest.clone(), bytes.clone());
         let write = move |store: &Arc<Inner>| store.content.write_blob(&name, &bytes);
-        // A disk that takes nothing is found by whoever keeps the image.
+        // A disk error is reported later, when the image is registered.
         if self.store.blocking(digest.as_str(), write).await.is_ok() {
             search.has_it();
         }
         self.passed_on.lock().unwrap_or_else(PoisonError::into_inner).push(lease);
     }
 
-    /// Sends a layer's bytes into `feed`, and its end when all have come; goes on after those that `progress` has
-    /// counted. No error when nobody reads any more: the reader knows why.
+    /// Streams a layer into `feed`, resuming at the offset in `progress`. Returns `Ok` if the
+    /// reader stops early, because the reader reports its own error.
     pub(crate) async fn blob(
         &self,
         search: Option<&Search>,
@@ -188,7 +193,7 @@ impl Supply {
         }
     }
 
-    /// What has come of a layer that was looked for at other nodes.
+    /// Records the outcome of a layer transfer that involved peers.
     pub(crate) async fn settle(
         &self,
         search: &Search,
@@ -206,8 +211,8 @@ impl Supply {
         }
     }
 
-    /// What has come was not what it should be: whoever it may be of is asked no more. Returns whether to ask again;
-    /// see [`Sources::distrust`].
+    /// Excludes the sources that may have sent corrupt data, and returns whether to retry. See
+    /// [`Sources::distrust`].
     pub(crate) fn distrust(&self, blob: &Digest, doubts: &mut usize) -> bool {
         let mut all = self.spoilt();
         let spoilt = all.get_mut(blob).is_some_and(|spoilt| std::mem::take(&mut spoilt.is_new));

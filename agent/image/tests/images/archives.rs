@@ -1,4 +1,4 @@
-//! Archives of images: ours, and those that other tools have written.
+//! Tests for saving and loading image archives, including archives written by other tools.
 
 use std::io::Write;
 use std::sync::{Arc, Mutex};
@@ -12,7 +12,7 @@ use crate::image_fixtures::{
 use crate::mock_registry::Server;
 use crate::{Store, no_root, read, reference};
 
-/// Bytes that can be looked at while they are written.
+/// A shared in-memory writer whose contents can be read through a clone.
 #[derive(Clone, Default)]
 struct Buffer(Arc<Mutex<Vec<u8>>>);
 
@@ -46,7 +46,7 @@ fn two() -> [Built; 2] {
 }
 
 #[tokio::test]
-async fn saved_images_are_the_same_when_they_are_loaded() {
+async fn save_and_load_round_trips() {
     if no_root() {
         return;
     }
@@ -58,9 +58,9 @@ async fn saved_images_are_the_same_when_they_are_loaded() {
         store.pull(&server.name(from)).await.unwrap();
         store.store.tag(&server.name(from), &reference(to)).await.unwrap();
     }
-    // All tags of a repository, or the one that is named.
+    // A repository name saves all its tags; a tagged name saves only that tag.
     let archive = save(&store, &["app"]).await;
-    assert_eq!(archive, save(&store, &["app:2", "app:1"]).await, "other bytes");
+    assert_eq!(archive, save(&store, &["app:2", "app:1"]).await, "the archives differ");
     for archive in [gzip(&archive), zstd::encode_all(&archive[..], 1).unwrap(), archive] {
         let other = Store::new().await;
         let mut loaded = load(&other, &archive).await.unwrap();
@@ -72,7 +72,7 @@ async fn saved_images_are_the_same_when_they_are_loaded() {
         });
         assert_eq!(loaded, want);
         let found = other.store.resolve("app:1").await.unwrap().unwrap();
-        assert_eq!(found.manifest_digest, one.digest(), "the manifest is another");
+        assert_eq!(found.manifest_digest, one.digest(), "the manifest digest changed");
         assert_eq!(read(other.layers(&found).await[0].join("one")), "1");
         other.settles(3, 7).await;
         assert_eq!(other.store.verify(None).await.unwrap(), []);
@@ -83,7 +83,7 @@ async fn saved_images_are_the_same_when_they_are_loaded() {
 }
 
 #[tokio::test]
-async fn a_layer_that_is_known_in_another_form_is_not_fetched_and_can_be_saved() {
+async fn layer_with_different_compression_is_reused_and_saved() {
     if no_root() {
         return;
     }
@@ -100,7 +100,7 @@ async fn a_layer_that_is_known_in_another_form_is_not_fetched_and_can_be_saved()
     other.settles(1, 3).await;
 }
 
-/// An archive of files, some of which are links.
+/// Builds a tar archive of regular files and symlinks.
 fn archive(files: &[(&str, &[u8])], links: &[(&str, &str)]) -> Vec<u8> {
     let mut builder = tar::Builder::new(Vec::new());
     let mut header = tar::Header::new_gnu();
@@ -119,7 +119,7 @@ fn archive(files: &[(&str, &[u8])], links: &[(&str, &str)]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn older_archives_of_docker_and_layouts_of_others_are_read() {
+async fn loads_legacy_docker_archives_and_oci_layouts() {
     if no_root() {
         return;
     }
@@ -132,7 +132,7 @@ async fn older_archives_of_docker_and_layouts_of_others_are_read() {
     }]);
     let old = archive(
         &[
-            // What has changed since stands behind it (tar(1), "--update").
+            // A later entry replaces an earlier entry with the same name (tar(1), "--update").
             ("c.json", b"{}"),
             ("c.json", &built.config),
             ("0/layer.tar", &built.layers[0].blob),
@@ -146,7 +146,7 @@ async fn older_archives_of_docker_and_layouts_of_others_are_read() {
     let names = vec!["old/app:1".to_owned(), "localhost:5000/app:2".to_owned()];
     assert_eq!(loaded, [Loaded { id: built.id(), names, taken_from: [].into() }]);
 
-    // For several platforms, of which this host's is there.
+    // A multi-platform index that includes blobs only for the host's platform.
     let (own, arm) = (image(&[layer(&[("a", "x")], Packed::Gzip)]), image_for("s390x", &[]));
     let both = index(&[("amd64", &own), ("s390x", &arm)]);
     let blob = |bytes: &[u8]| format!("blobs/sha256/{}", Digest::of(bytes).hex());
@@ -168,7 +168,7 @@ async fn older_archives_of_docker_and_layouts_of_others_are_read() {
 }
 
 #[tokio::test]
-async fn what_is_no_archive_of_images_is_refused_and_leaves_nothing() {
+async fn invalid_archive_is_rejected_without_leftovers() {
     if no_root() {
         return;
     }
@@ -196,7 +196,7 @@ async fn what_is_no_archive_of_images_is_refused_and_leaves_nothing() {
         (tar(&[("bin/", "")]), "ctl image import"),
         (with(b"{}", b""), "digest"),
         (with(&built.config, &other), "digest"),
-        (archive(&[("index.json", top.as_bytes())], &[]), "has no blobs/sha256"),
+        (archive(&[("index.json", top.as_bytes())], &[]), "referenced file blobs/sha256"),
         (whole[..whole.len() / 2].to_vec(), "ends in the middle"),
         (b"x".repeat(2000), "checksum"),
         (archive(&long, &[]), "very long names"),
@@ -212,7 +212,7 @@ async fn what_is_no_archive_of_images_is_refused_and_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_document_counts_as_often_as_an_archive_names_it() {
+async fn repeated_config_references_count_toward_size_limit() {
     if no_root() {
         return;
     }
@@ -223,7 +223,7 @@ async fn a_document_counts_as_often_as_an_archive_names_it() {
 }
 
 #[tokio::test]
-async fn a_clean_up_takes_what_nobody_needs() {
+async fn prune_removes_unused_images() {
     if no_root() {
         return;
     }
@@ -237,8 +237,8 @@ async fn a_clean_up_takes_what_nobody_needs() {
     let first = store.store.resolve(built[0].id().as_str()).await.unwrap().unwrap();
     store.store.prepare_snapshot("c", &first).await.unwrap();
     let details = store.store.details(first.id.as_str()).await.unwrap().unwrap();
-    assert!(details.layers[0].on_disk > details.layers[0].size, "its archive is there as well");
-    // What has lost its tag, and no container.
+    assert!(details.layers[0].on_disk > details.layers[0].size, "disk usage should include the layer's archive");
+    // By default, only dangling images that no container uses are pruned.
     let pruned = store.store.prune(PruneOptions::default()).await.unwrap();
     assert_eq!(pruned.removed.deleted, [built[1].id()]);
     assert!(pruned.freed > 0);

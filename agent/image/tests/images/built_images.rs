@@ -1,4 +1,4 @@
-//! Images that were built here, on their way to others.
+//! Tests for distributing locally built images to registries and other nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::mock_registry::Server;
 use crate::real_registry::{Registry, cannot_run};
 use crate::{Store, no_root, read, reference};
 
-/// For builds that only copy.
+/// A stub runner for builds that have no `RUN` steps.
 struct Nobody;
 
 impl Runner for Nobody {
@@ -38,7 +38,7 @@ impl Runner for Nobody {
     }
 
     fn run(&self, _command: Command, _output: mpsc::Sender<Output>) -> Running {
-        unreachable!("it runs nothing")
+        unreachable!("these builds have no RUN steps")
     }
 }
 
@@ -62,13 +62,13 @@ async fn build(store: &Store, name: &str, architectures: &[&str]) -> BuildDone {
     build_as(store, spec(name, architectures)).await.0
 }
 
-/// Says as well how many steps were known.
+/// Builds `spec` and returns the result with the number of cached steps.
 async fn build_as(store: &Store, spec: BuildSpec) -> (BuildDone, usize) {
     let (done, known) = build_of(&store.store, spec, BTreeMap::new()).await;
     (done.unwrap(), known)
 }
 
-/// The same with contexts.
+/// Builds `spec` with the given contexts and returns the result with the number of cached steps.
 pub(crate) async fn build_of(
     store: &ImageStore,
     spec: BuildSpec,
@@ -91,14 +91,14 @@ pub(crate) async fn build_of(
 }
 
 #[tokio::test]
-async fn a_built_image_is_the_same_by_way_of_a_registry_and_of_another_node() {
+async fn built_image_is_identical_via_registry_and_peer() {
     if no_root() || cannot_run() {
         return;
     }
     let (registry, store) = (Registry::start(false).await, Store::new().await);
     let name = registry.name("app:1");
     let built = build(&store, &name, &["amd64"]).await;
-    // Another node asks for what its manifest names, by digest.
+    // Peers request the blobs in the manifest by digest.
     let image = store.store.resolve(&name).await.unwrap().unwrap();
     let blob = store.store.open_blob(&image.layers[0]).await.unwrap();
     assert!(blob.is_some_and(|blob| blob.size() > 0));
@@ -108,7 +108,7 @@ async fn a_built_image_is_the_same_by_way_of_a_registry_and_of_another_node() {
     let pulled = other.pull(&registry.name(&format!("app@{digest}"))).await.unwrap();
     assert_eq!(pulled.id.to_string(), built.id);
     assert_eq!(read(other.layers(&pulled).await[0].join("dir/file")), "amd64\n");
-    // Compressed, though the other node was given it as it is.
+    // The pushed layer is compressed, although the peer received it uncompressed.
     let manifest = read(store.path(&format!("blobs/{}", digest.to_string().replace(':', "/"))));
     assert!(manifest.contains("tar+gzip"), "{manifest}");
     assert!(store.store.verify(None).await.unwrap().is_empty());
@@ -117,7 +117,7 @@ async fn a_built_image_is_the_same_by_way_of_a_registry_and_of_another_node() {
 }
 
 #[tokio::test]
-async fn an_image_for_several_platforms_is_pushed_whole() {
+async fn multi_platform_push_includes_every_platform() {
     if no_root() || cannot_run() {
         return;
     }
@@ -136,7 +136,7 @@ async fn an_image_for_several_platforms_is_pushed_whole() {
 }
 
 #[tokio::test]
-async fn a_dockerfile_gives_no_image_a_name() {
+async fn from_instruction_cannot_retag_local_images() {
     if no_root() {
         return;
     }
@@ -152,7 +152,7 @@ async fn a_dockerfile_gives_no_image_a_name() {
         let spec = BuildSpec { dockerfile: Some(format!("FROM {base}\n")), ..BuildSpec::default() };
         build_of(&store.store, spec, BTreeMap::new()).await.0
     };
-    // Whether that is built or not.
+    // The tag must not move, whether or not this build succeeds.
     let _ = from(format!("{name}@{}", evil.digest())).await;
     assert_eq!(store.store.resolve(&name).await.unwrap().unwrap().id, good.id());
     from(good.id().to_string()).await.unwrap();
@@ -163,13 +163,13 @@ async fn a_dockerfile_gives_no_image_a_name() {
     from(format!("--platform=linux/arm64 {name}")).await.unwrap();
     assert_eq!(store.store.resolve(&name).await.unwrap().unwrap().id, good.id());
 
-    // Nor one that no image here has yet.
+    // Pulling a base image for a foreign platform must not create a new tag either.
     server.manifest("db", "2", INDEX, &index(&[("amd64", &good), ("arm64", &arm)]));
     from(format!("--platform=linux/arm64 {}", server.name("db:2"))).await.unwrap();
     let tagged = store.store.resolve(&server.name("db:2")).await.unwrap();
     assert_eq!(tagged.is_some(), cfg!(target_arch = "aarch64"));
 
-    // Nor that of one that was made here.
+    // The tag of a locally built image must not move either.
     let own = server.name("db:arm");
     let (dockerfile, tags) = (Some(format!("FROM {name}\nLABEL own=1\n")), vec![own.clone()]);
     let spec = BuildSpec { dockerfile, tags, ..BuildSpec::default() };
@@ -185,7 +185,7 @@ async fn a_dockerfile_gives_no_image_a_name() {
 }
 
 #[tokio::test]
-async fn an_image_keeps_its_digest_when_another_with_its_layers_is_pushed() {
+async fn digest_is_stable_after_pushing_image_with_shared_layers() {
     if no_root() || cannot_run() {
         return;
     }
@@ -200,7 +200,7 @@ async fn an_image_keeps_its_digest_when_another_with_its_layers_is_pushed() {
 }
 
 #[tokio::test]
-async fn a_cache_image_counts_for_the_builds_that_name_it() {
+async fn remote_cache_applies_only_to_builds_with_cache_from() {
     if no_root() || cannot_run() {
         return;
     }
@@ -211,12 +211,12 @@ async fn a_cache_image_counts_for_the_builds_that_name_it() {
     let other = Store::new().await;
     let naming = || BuildSpec { cache_from: cache.clone(), ..own() };
     assert_eq!(build_as(&other, naming()).await.1, 1);
-    assert_eq!(build_as(&other, own()).await.1, 0, "it trusts whoever has written the cache image");
+    assert_eq!(build_as(&other, own()).await.1, 0, "a build without cache_from must not trust the remote cache");
     assert_eq!(build_as(&other, own()).await.1, 1);
 }
 
 #[tokio::test]
-async fn a_push_tells_how_much_of_a_layer_is_compressed_and_sent() {
+async fn push_reports_compression_and_upload_progress() {
     if no_root() || cannot_run() {
         return;
     }
@@ -246,7 +246,7 @@ async fn a_push_tells_how_much_of_a_layer_is_compressed_and_sent() {
 }
 
 #[tokio::test]
-async fn no_command_has_mounts_or_copies_of_a_secret_without_end() {
+async fn run_limits_mount_count_and_secret_copies() {
     if no_root() {
         return;
     }

@@ -1,4 +1,4 @@
-//! Images of what containers have written.
+//! Tests for committing a container's changes as an image.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -18,7 +18,7 @@ async fn base(store: &Store) -> Image {
 }
 
 #[tokio::test]
-async fn what_a_container_has_changed_becomes_an_image() {
+async fn commit_captures_container_changes() {
     if no_root() {
         return;
     }
@@ -63,7 +63,7 @@ async fn what_a_container_has_changed_becomes_an_image() {
     assert_eq!(fs::metadata(&mounted.0).unwrap().permissions().mode() & 0o7777, 0o711);
     drop(mounted);
 
-    // The same files are the same layer, which is there already.
+    // Committing the same files reuses the existing layer.
     let again =
         store.store.commit("c", CommitOptions { reference: None, ..options }).await.unwrap();
     assert_eq!((again.layers, store.count("layers")), (image.layers, 2));
@@ -71,7 +71,7 @@ async fn what_a_container_has_changed_becomes_an_image() {
 }
 
 #[tokio::test]
-async fn a_commit_that_fails_leaves_nothing() {
+async fn failed_commit_leaves_no_files() {
     if no_root() {
         return;
     }
@@ -91,14 +91,15 @@ async fn a_commit_that_fails_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_commit_ends_with_who_asks_for_it_and_at_the_size_of_the_disk() {
+async fn commit_is_cancellable_and_limited_to_disk_size() {
     if no_root() {
         return;
     }
     let store = Store::new().await;
     let base = base(&store).await;
     let snapshot = store.store.prepare_snapshot("c", &base).await.unwrap();
-    // Nothing but a hole: some hours of zeros, and some minutes.
+    // A fully sparse file. Reading its zeros would take hours at the first size and minutes at the
+    // second.
     let file = fs::File::create(snapshot.upper.join("holes")).unwrap();
     file.set_len(8 << 40).unwrap();
     let error = store.store.commit("c", CommitOptions::default()).await.unwrap_err().to_string();
@@ -111,7 +112,7 @@ async fn a_commit_ends_with_who_asks_for_it_and_at_the_size_of_the_disk() {
 }
 
 #[tokio::test]
-async fn damage_is_found() {
+async fn verify_detects_modified_layer() {
     if no_root() {
         return;
     }
@@ -122,6 +123,6 @@ async fn damage_is_found() {
     assert_eq!(read(&file), "x");
     fs::write(&file, "y").unwrap();
     let found = store.store.verify(None).await.unwrap();
-    assert!(found[0].reason.contains("not those of its archive"), "{found:?}");
+    assert!(found[0].reason.contains("do not match its archive"), "{found:?}");
     store.settles(1, 3).await;
 }

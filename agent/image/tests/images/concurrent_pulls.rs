@@ -1,5 +1,5 @@
-//! A hundred nodes that need the same image in the same moment: with the choice of sources and the transfers of agents, over
-//! real blobs.
+//! Tests in which 100 nodes pull the same image at once, using the agent's source selection and
+//! transfer code on real blobs.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::{no_root, reference, wait};
 
 const NODES: u128 = 100;
 
-/// An image of two layers, the larger one in several parts.
+/// Pushes an image with two layers. The larger layer is transferred in several chunks.
 fn app(server: &Server) -> (Built, Digest, Reference) {
     let built = image(&[big(1, 3 << 20), big(2, 100_000)]);
     server.push("app", "1", &built);
@@ -34,7 +34,7 @@ fn most_asked(server: &Server, built: &Built) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_registry_serves_a_crowd_each_blob_once() {
+async fn registry_serves_each_blob_once_to_concurrent_nodes() {
     if no_root() {
         return;
     }
@@ -48,18 +48,18 @@ async fn the_registry_serves_a_crowd_each_blob_once() {
     });
     let pulls: Vec<_> = pulls.collect();
     let all_wait = || network.seekers(&layer).len() as u128 == NODES;
-    wait(all_wait, || format!("{} nodes look for it", network.seekers(&layer).len())).await;
+    wait(all_wait, || format!("{} nodes are waiting for the layer", network.seekers(&layer).len())).await;
     server.release();
     for pull in pulls {
         assert_eq!(pull.await.unwrap().unwrap(), built.id());
     }
     assert_eq!(most_asked(&server, &built), 1);
-    // Some thousand parts, of which nobody has given more than his share by far.
-    assert!(network.most_given() < 400, "one node has been asked {} times", network.most_given());
+    // About a thousand chunks are transferred. No node should serve far more than its share.
+    assert!(network.most_given() < 400, "one node served {} requests", network.most_given());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_the_registry_refuses_do_not_wait_for_each_other() {
+async fn nodes_do_not_deadlock_when_registry_rejects_pull() {
     if no_root() {
         return;
     }
@@ -67,13 +67,13 @@ async fn nodes_that_the_registry_refuses_do_not_wait_for_each_other() {
     let name = reference(&server.name(&format!("app@{}", Digest::of(b"nowhere"))));
     let nodes = join_all((1..=3).map(|number| network.node(number))).await;
     let pulls = join_all(nodes.iter().map(|node| node.pull(&name)));
-    // Who waits for each other gives up after ten seconds, four times.
+    // Deadlocked nodes would only fail after four timeouts of 10 seconds each.
     let pulled = tokio::time::timeout(std::time::Duration::from_secs(25), pulls).await;
-    assert!(pulled.expect("they wait for each other").iter().all(Result::is_err));
+    assert!(pulled.expect("nodes should not wait for each other").iter().all(Result::is_err));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn when_the_node_is_lost_that_brings_a_layer_another_one_goes_on() {
+async fn another_node_takes_over_when_downloader_is_lost() {
     if no_root() {
         return;
     }
@@ -89,7 +89,7 @@ async fn when_the_node_is_lost_that_brings_a_layer_another_one_goes_on() {
         })
         .collect();
     let all_wait = || network.seekers(&layer).len() as u128 == NODES;
-    wait(all_wait, || format!("{} nodes look for it", network.seekers(&layer).len())).await;
+    wait(all_wait, || format!("{} nodes are waiting for the layer", network.seekers(&layer).len())).await;
     let first = network.sent_away(&layer);
     assert_eq!(first.len(), 1);
     let at = pulls.iter().position(|(node, _)| *node == first[0]).unwrap();
@@ -98,5 +98,5 @@ async fn when_the_node_is_lost_that_brings_a_layer_another_one_goes_on() {
     for (_, pull) in pulls {
         assert_eq!(pull.await.unwrap().unwrap(), built.id());
     }
-    assert_eq!(most_asked(&server, &built), 2, "once by the lost one, and once more");
+    assert_eq!(most_asked(&server, &built), 2, "expected one request from the lost node and one from its replacement");
 }

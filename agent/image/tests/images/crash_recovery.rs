@@ -1,6 +1,6 @@
-//! A process that is killed at any moment leaves a store that is whole.
+//! Crash test: the store stays consistent no matter when its process is killed.
 //!
-//! `SHOAL_KILLS` says how often (`make kills`: 300); each try takes half a second.
+//! `SHOAL_KILLS` sets the number of rounds (300 in `make kills`). Each round takes half a second.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -18,8 +18,8 @@ use crate::mock_registry::Server;
 use crate::real_registry::{Registry, cannot_run};
 use crate::{amd64, no_root, reference};
 
-/// Where the process that is killed works, the registry that it pulls from, and one that it pushes to, if there is
-/// one.
+/// Environment variables for the child process: its working directory, the registry to pull from,
+/// and an optional registry to push to.
 const FOLDER: &str = "SHOAL_TEST_KILLED";
 const REGISTRY: &str = "SHOAL_TEST_REGISTRY";
 const PUSHED: &str = "SHOAL_TEST_PUSHED";
@@ -49,16 +49,17 @@ async fn a_process_that_is_killed_leaves_a_whole_store() {
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
-        // Some while it opens the store, most in the middle of something.
+        // Vary the delay so that some kills land while the store opens and most land during an
+        // operation.
         tokio::time::sleep(Duration::from_millis(round * 137 % 700)).await;
-        assert_eq!(child.try_wait().unwrap(), None, "round {round}: it has ended by itself");
+        assert_eq!(child.try_wait().unwrap(), None, "round {round}: the child exited before it was killed");
         child.kill().unwrap();
         child.wait().unwrap();
         check(folder.path(), round).await;
     }
 }
 
-/// What was done is there, and all that is there is whole.
+/// Asserts that every completed operation was persisted and that nothing in the store is corrupt.
 async fn check(folder: &Path, round: u64) {
     let root = folder.join("store");
     let store = ImageStore::open(&root, RegistryConfig::default()).await.unwrap();
@@ -72,7 +73,7 @@ async fn check(folder: &Path, round: u64) {
     for (name, id) in done {
         if let Some(id) = id {
             let found = store.resolve(name).await.unwrap();
-            let found = found.unwrap_or_else(|| panic!("round {round}: {name} is gone"));
+            let found = found.unwrap_or_else(|| panic!("round {round}: {name} is missing"));
             assert_eq!(found.id.as_str(), id, "round {round}: {name}");
             let id = format!("look-{round}");
             store.prepare_snapshot(&id, &found).await.unwrap();
@@ -81,7 +82,7 @@ async fn check(folder: &Path, round: u64) {
     }
     for name in crate::names(&root.join("registry/sha256")) {
         let bytes = fs::read(root.join("registry/sha256").join(&name)).unwrap();
-        assert_eq!(Digest::of(&bytes).hex(), name, "round {round}: a blob of the registry");
+        assert_eq!(Digest::of(&bytes).hex(), name, "round {round}: corrupt registry blob");
     }
     let names = |folder: &str| crate::names(&root.join(folder));
     crate::wait(
@@ -91,7 +92,8 @@ async fn check(folder: &Path, round: u64) {
     .await;
 }
 
-/// Pulls, imports, commits, pushes, saves, loads, takes uploads and removes until it is killed.
+/// Pulls, imports, commits, pushes, saves, loads, uploads and removes images until the process is
+/// killed.
 async fn work(folder: &Path, registry: &str) {
     let store = ImageStore::open(&folder.join("store"), RegistryConfig::default()).await.unwrap();
     let done = File::options().create(true).append(true).open(folder.join("done")).unwrap();
@@ -111,7 +113,7 @@ async fn work(folder: &Path, registry: &str) {
     let commits = async {
         for turn in 0.. {
             let name = format!("own{}", turn % 3);
-            // From here on nobody knows until it is done.
+            // The tag's target is indeterminate until the commit completes.
             tell(name.clone());
             let text = format!("{start} {turn}");
             let archive = tar(&[("a", text.as_str())]);
@@ -136,7 +138,7 @@ async fn work(folder: &Path, registry: &str) {
             store.load(&bytes[..]).await.unwrap();
         }
     };
-    // What the cluster's registry is sent, and what it lets go of.
+    // Exercise blob uploads and garbage collection in the cluster registry.
     let uploads = async {
         let shelf = store.shelf();
         for turn in 0_u32.. {

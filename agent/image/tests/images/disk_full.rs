@@ -1,4 +1,4 @@
-//! Disks that fill up.
+//! Tests image eviction when the disk fills up.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -13,7 +13,7 @@ use crate::image_fixtures::{big, image, tar};
 use crate::mock_registry::Server;
 use crate::{amd64, no_root, reference};
 
-/// A disk of its own, in memory.
+/// A size-limited tmpfs.
 struct Disk(tempfile::TempDir);
 
 impl Disk {
@@ -34,7 +34,7 @@ impl Drop for Disk {
     }
 }
 
-/// As if the image had been used last so long ago.
+/// Backdates an image's last use by `hours`.
 fn age(store: &Path, id: &str, hours: u64) {
     let blob: PathBuf = store.join("blobs").join(id.replace(':', "/"));
     let then = SystemTime::now() - Duration::from_secs(hours * 3600);
@@ -42,7 +42,7 @@ fn age(store: &Path, id: &str, hours: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn images_that_nobody_uses_make_room_and_others_stay() {
+async fn evicts_only_unused_images() {
     if no_root() {
         return;
     }
@@ -53,7 +53,7 @@ async fn images_that_nobody_uses_make_room_and_others_stay() {
         let name = reference(&server.name(name));
         store.pull(&name, &amd64(), &Default::default(), |_| ()).await
     };
-    // Each takes some 14 MB, unpacked and as it came.
+    // Each image takes about 14 MB, counting both the unpacked and the compressed layer.
     for (seed, name) in ["used", "old", "older", "new"].into_iter().enumerate() {
         server.push(name, "1", &image(&[big(seed as u32 + 1, 8 << 20)]));
     }
@@ -66,7 +66,7 @@ async fn images_that_nobody_uses_make_room_and_others_stay() {
     let used = store.resolve(ids[1].as_str()).await.unwrap().unwrap();
     store.prepare_snapshot("container", &used).await.unwrap();
     let full = pull("new:1").await.unwrap_err();
-    assert!(matches!(full, ImageError::DiskFull { .. }), "what was just pulled stays: {full}");
+    assert!(matches!(full, ImageError::DiskFull { .. }), "recently pulled images should not be evicted: {full}");
     for (id, hours) in ids.iter().zip([9, 8, 2, 3]) {
         age(disk.path(), id.as_str(), hours);
     }
@@ -74,10 +74,10 @@ async fn images_that_nobody_uses_make_room_and_others_stay() {
     let mut left: Vec<_> = store.list().await.unwrap().into_iter().map(|image| image.id).collect();
     left.sort();
     assert!(left.contains(&ids[0]) && left.contains(&ids[1]) && left.contains(&new.id));
-    assert!(!left.contains(&ids[3]), "the oldest is still there");
+    assert!(!left.contains(&ids[3]), "the oldest unused image was not evicted");
     assert_eq!(store.verify(None).await.unwrap(), []);
 
-    // What can't be sent again gets its room on the way.
+    // An import cannot be retried, so space is freed while it streams.
     age(disk.path(), new.id.as_str(), 1);
     for seed in [9, 10] {
         let (archive, name) = (big(seed, 8 << 20).blob, reference(&format!("large{seed}")));
@@ -87,7 +87,7 @@ async fn images_that_nobody_uses_make_room_and_others_stay() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn images_that_nobody_uses_make_room_for_what_builds_bring_and_unpack() {
+async fn evicts_unused_images_for_build_contexts_and_archives() {
     if no_root() {
         return;
     }
@@ -98,7 +98,7 @@ async fn images_that_nobody_uses_make_room_for_what_builds_bring_and_unpack() {
     }
     let archive = |name: &str, text: &str| String::from_utf8(tar(&[(name, text)])).unwrap();
     let (large, small) = ("x".repeat(13 << 20), "x".repeat(6 << 20));
-    // Of 56 MB the images have 48.
+    // The images occupy 48 of the 56 MB.
     for (instruction, context) in [
         ("COPY file /", archive("file", &large)),
         ("ADD app.tar /", archive("app.tar", &archive("file", &small))),
@@ -117,12 +117,12 @@ async fn images_that_nobody_uses_make_room_for_what_builds_bring_and_unpack() {
         let context = Context::Archive(Box::new(std::io::Cursor::new(context)));
         let (built, _) = build_of(&store, spec, [(String::new(), context)].into()).await;
         assert!(built.is_ok(), "{instruction}: {built:?}");
-        assert!(store.list().await.unwrap().len() < 4, "{instruction}: nothing had to go");
+        assert!(store.list().await.unwrap().len() < 4, "{instruction}: no image was evicted");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn room_is_made_for_what_comes_and_not_for_what_a_manifest_claims() {
+async fn eviction_ignores_inflated_manifest_sizes() {
     if no_root() {
         return;
     }
@@ -137,7 +137,7 @@ async fn room_is_made_for_what_comes_and_not_for_what_a_manifest_claims() {
     let small = pull("small", image(&[big(2, 1000)])).await.unwrap();
     age(disk.path(), large.id.as_str(), 2);
     age(disk.path(), small.id.as_str(), 1);
-    // Nobody checks the size of a layer that is here.
+    // The declared size of a layer that is already present is not verified.
     let mut boasting = image(&[big(2, 1000), big(3, 8 << 20)]);
     let mut manifest: serde_json::Value = serde_json::from_slice(&boasting.manifest).unwrap();
     manifest["layers"][0]["size"] = (1_u64 << 50).into();

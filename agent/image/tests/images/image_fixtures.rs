@@ -1,4 +1,4 @@
-//! Images made on the spot.
+//! Builders for in-memory test images.
 
 use std::io::Write;
 
@@ -13,7 +13,7 @@ pub(crate) enum Packed {
     Zstd,
 }
 
-/// A layer: its tar archive, and that in its compressed form.
+/// A test layer: its compressed blob and the digest of the uncompressed tar archive.
 #[derive(Clone)]
 pub(crate) struct Layer {
     pub(crate) diff_id: Digest,
@@ -21,7 +21,7 @@ pub(crate) struct Layer {
     kind: &'static str,
 }
 
-/// An image: what a registry has to hold of it.
+/// A test image: the manifest, config and layers that a registry serves.
 #[derive(Clone)]
 pub(crate) struct Built {
     pub(crate) manifest: Vec<u8>,
@@ -32,7 +32,7 @@ pub(crate) struct Built {
 pub(crate) const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 pub(crate) const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 
-/// A tar archive of files; those whose name ends in a slash are folders.
+/// Builds a tar archive. Paths that end in a slash become directories.
 pub(crate) fn tar(files: &[(&str, &str)]) -> Vec<u8> {
     let mut builder = tar::Builder::new(Vec::new());
     for (path, content) in files {
@@ -75,7 +75,7 @@ pub(crate) fn packed(tar: Vec<u8>, how: Packed) -> Layer {
     Layer { diff_id, blob, kind }
 }
 
-/// A layer of a file that no compression makes smaller, different for each seed.
+/// Builds a layer with one poorly compressible file whose content depends on `seed`.
 pub(crate) fn big(seed: u32, length: usize) -> Layer {
     let mut state = seed;
     let mut next = || {
@@ -131,7 +131,7 @@ fn descriptor(kind: &str, bytes: &[u8]) -> serde_json::Value {
 }
 
 impl Built {
-    /// Everything that is fetched as a blob.
+    /// Returns the config blob and the layer blobs.
     pub(crate) fn blobs(&self) -> impl Iterator<Item = &Vec<u8>> {
         std::iter::once(&self.config).chain(self.layers.iter().map(|layer| &layer.blob))
     }

@@ -1,4 +1,4 @@
-//! Imports of root file systems.
+//! Tests for importing root filesystem archives.
 
 use std::io::{self, Write};
 use std::pin::Pin;
@@ -16,7 +16,7 @@ fn options(name: &str) -> ImportOptions {
 }
 
 #[tokio::test]
-async fn an_archive_becomes_an_image_with_its_settings() {
+async fn import_creates_image_with_given_config() {
     if no_root() {
         return;
     }
@@ -49,12 +49,12 @@ async fn an_archive_becomes_an_image_with_its_settings() {
         let found = store.store.resolve("hello:1").await.unwrap().unwrap();
         assert_eq!((found.id, found.size), (image.id, 7));
     }
-    // One layer for all of them.
+    // All four images share one layer.
     assert_eq!((store.count("layers"), store.store.list().await.unwrap().len()), (1, 4));
 }
 
 #[tokio::test]
-async fn an_import_that_fails_leaves_nothing() {
+async fn failed_import_leaves_no_files() {
     if no_root() {
         return;
     }
@@ -64,10 +64,10 @@ async fn an_import_that_fails_leaves_nothing() {
     for (bytes, word) in [
         (cut, "damaged"),
         (b"not an archive".repeat(99).as_slice(), "checksum"),
-        (b"BZh9", "can't be unpacked"),
+        (b"BZh9", "cannot decompress"),
     ] {
         let error = store.store.import(bytes, options("a")).await.unwrap_err().to_string();
-        assert!(error.contains("can't be imported as a:latest") && error.contains(word), "{error}");
+        assert!(error.contains("cannot import the archive as a:latest") && error.contains(word), "{error}");
         store.settles(0, 0).await;
     }
     let broken = (&archive[..]).chain(Broken);
@@ -77,7 +77,7 @@ async fn an_import_that_fails_leaves_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_import_that_is_given_up_leaves_nothing() {
+async fn cancelled_import_leaves_no_files() {
     if no_root() {
         return;
     }
@@ -89,7 +89,7 @@ async fn an_import_that_is_given_up_leaves_nothing() {
     store.settles(0, 0).await;
 }
 
-/// Ends with an error.
+/// A reader that always fails.
 struct Broken;
 
 impl AsyncRead for Broken {
@@ -102,7 +102,7 @@ impl AsyncRead for Broken {
     }
 }
 
-/// Never says anything.
+/// A reader that never becomes ready.
 struct Silent;
 
 impl AsyncRead for Silent {

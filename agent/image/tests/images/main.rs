@@ -1,4 +1,4 @@
-//! The store as a node uses it: against a registry that misbehaves on demand, and against
+//! Integration tests for the image store, against a registry with fault injection and against
 //! Debian's `docker-registry`.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
@@ -34,7 +34,7 @@ use std::time::{Duration, Instant};
 use shoal_image::{Image, ImageError, ImageStore, Logins, Platform, Reference, RegistryConfig};
 use tempfile::TempDir;
 
-/// A store in a folder of its own.
+/// An image store in a temporary directory.
 struct Store {
     store: ImageStore,
     folder: TempDir,
@@ -51,10 +51,10 @@ impl Store {
         Self { store, folder }
     }
 
-    /// Closes the store and opens its folder again, as an agent does that starts again.
+    /// Closes and reopens the store, as an agent restart does.
     async fn reopen(self) -> Self {
         let Self { store, folder } = self;
-        // Two stores of one folder would write at the same time.
+        // Finish background writes so that two stores never write to the directory at once.
         store.settle().await.unwrap();
         drop(store);
         let store = ImageStore::open(folder.path(), RegistryConfig::default()).await.unwrap();
@@ -73,7 +73,7 @@ impl Store {
         self.folder.path().join(path)
     }
 
-    /// The folders of an image's layers, the top one first.
+    /// Returns the image's layer directories, topmost first.
     async fn layers(&self, image: &Image) -> Vec<PathBuf> {
         let snapshot = self.store.prepare_snapshot("look", image).await.unwrap();
         self.store.remove_snapshot("look").await.unwrap();
@@ -84,13 +84,14 @@ impl Store {
         names(&self.path(folder)).len()
     }
 
-    /// Waits until work that was given up, or content that nobody needs, is gone.
+    /// Waits until temporary and trashed files are gone and the store has the given numbers of
+    /// layers and blobs.
     async fn settles(&self, layers: usize, blobs: usize) {
         let state = || {
             ["tmp", "trash", "layers", "blobs/sha256"].map(|folder| (folder, self.count(folder)))
         };
         let want = [("tmp", 0), ("trash", 0), ("layers", layers), ("blobs/sha256", blobs)];
-        wait(|| state() == want, || format!("want {want:?}, got {:?}", state())).await;
+        wait(|| state() == want, || format!("expected {want:?}, got {:?}", state())).await;
     }
 }
 
@@ -111,7 +112,7 @@ fn read(path: impl AsRef<Path>) -> String {
     std::fs::read_to_string(path).unwrap()
 }
 
-/// Waits for a condition, ten seconds at most.
+/// Waits up to 10 seconds for a condition.
 async fn wait(condition: impl Fn() -> bool, state: impl Fn() -> String) {
     let deadline = Instant::now() + Duration::from_secs(10);
     while !condition() {
@@ -120,17 +121,19 @@ async fn wait(condition: impl Fn() -> bool, state: impl Fn() -> String) {
     }
 }
 
-/// Is this missing? Then the test is skipped, unless everything must run.
+/// Returns whether to skip the test because a prerequisite is missing. Panics instead if
+/// `SHOAL_REQUIRE_PRIVILEGED=1`.
 fn skip(missing: Option<&str>) -> bool {
     if let Some(what) = missing {
         let required = std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_some_and(|v| v == "1");
-        assert!(!required, "this test lacks {what}");
+        assert!(!required, "missing test prerequisite: {what}");
         println!("SKIPPED: {what}");
     }
     missing.is_some()
 }
 
-/// Layers have owners, devices and overlay attributes, which only root can make.
+/// Returns whether to skip the test for lack of root. Extracting layers needs root for file
+/// ownership, device nodes and overlay xattrs.
 fn no_root() -> bool {
     skip((!rustix::process::geteuid().is_root()).then_some("root"))
 }

@@ -1,4 +1,4 @@
-//! Mirrors: who is asked first, and what happens when they can't serve.
+//! Tests for registry mirror precedence and fallback.
 
 use shoal_image::{Digest, HostConfig, Logins, Mirror, RegistryConfig};
 
@@ -6,7 +6,7 @@ use crate::image_fixtures::{Built, big, image};
 use crate::mock_registry::{Access, Fault, Server, user_at};
 use crate::{Store, no_root, read};
 
-/// A store that asks the mirror before the registry.
+/// Creates a store that tries `mirror` before `registry`.
 async fn store(registry: &Server, mirror: &str) -> Store {
     let mirrors = vec![mirror.parse().unwrap()];
     let mut config = RegistryConfig::default();
@@ -15,7 +15,7 @@ async fn store(registry: &Server, mirror: &str) -> Store {
     Store::with(config).await
 }
 
-/// An image of one layer, and what that is asked for by.
+/// Returns a single-layer image and the request path of its layer blob.
 fn app() -> (Built, String) {
     let built = image(&[big(4, 1 << 20)]);
     let blob = format!("app/blobs/{}", Digest::of(&built.layers[0].blob));
@@ -23,7 +23,7 @@ fn app() -> (Built, String) {
 }
 
 #[tokio::test]
-async fn a_mirror_that_has_an_image_spares_the_registry() {
+async fn mirror_hit_does_not_contact_registry() {
     if no_root() {
         return;
     }
@@ -33,21 +33,21 @@ async fn a_mirror_that_has_an_image_spares_the_registry() {
     let store = store(&registry, &mirror.name("hub")).await;
     let image = store.pull(&registry.name("app:1")).await.unwrap();
     assert_eq!((image.id, image.tags), (built.id(), vec![registry.name("app:1")]));
-    assert!(registry.authorizations().is_empty(), "nothing was asked at all");
+    assert!(registry.authorizations().is_empty(), "the registry should receive no requests");
 }
 
 #[tokio::test]
-async fn what_a_mirror_can_not_give_comes_from_the_registry() {
+async fn falls_back_to_registry_when_mirror_fails() {
     if no_root() {
         return;
     }
     let (built, blob) = app();
     let broken = vec![Fault::Break(100_000), Fault::Status(404)];
     for (what, faults) in [
-        ("it lacks the image", None),
-        ("it loses a layer", Some(vec![Fault::Status(404)])),
-        ("it breaks off", Some(broken)),
-        ("it serves something else", Some(vec![Fault::Damage(500_000)])),
+        ("missing image", None),
+        ("missing layer", Some(vec![Fault::Status(404)])),
+        ("interrupted transfer", Some(broken)),
+        ("corrupt layer", Some(vec![Fault::Damage(500_000)])),
     ] {
         let (registry, mirror) = (Server::start().await, Server::start().await);
         registry.push("app", "1", &built);
@@ -59,12 +59,12 @@ async fn what_a_mirror_can_not_give_comes_from_the_registry() {
         let image = store.pull(&registry.name("app:1")).await.expect(what);
         assert_eq!(read(store.layers(&image).await[0].join("big")).len(), 1 << 20, "{what}");
         let rest = format!("{blob} 100000-");
-        assert_eq!(registry.requests().contains(&rest), what == "it breaks off", "{what}");
+        assert_eq!(registry.requests().contains(&rest), what == "interrupted transfer", "{what}");
     }
 }
 
 #[tokio::test]
-async fn a_mirror_that_is_away_is_passed_over_and_gets_no_ones_login() {
+async fn mirror_gets_no_registry_credentials_and_is_skipped_when_down() {
     if no_root() {
         return;
     }
@@ -84,7 +84,7 @@ async fn a_mirror_that_is_away_is_passed_over_and_gets_no_ones_login() {
 }
 
 #[tokio::test]
-async fn a_mirror_may_be_asked_for_what_has_a_digest_alone() {
+async fn digest_only_mirror_does_not_resolve_tags() {
     if no_root() {
         return;
     }
@@ -98,12 +98,12 @@ async fn a_mirror_may_be_asked_for_what_has_a_digest_alone() {
     let host = HostConfig { mirrors: vec![own], ..HostConfig::default() };
     config.hosts.insert(registry.address.to_string(), host);
     let pulled = Store::with(config).await.pull(&registry.name("app:1")).await.unwrap();
-    assert_eq!(pulled.id, built.id(), "the mirror has an old one under the tag");
+    assert_eq!(pulled.id, built.id(), "the mirror's stale tag should be ignored");
     assert!(mirror.requests().contains(&blob) && !registry.requests().contains(&blob));
 }
 
 #[tokio::test]
-async fn a_mirror_that_wants_a_login_is_named_when_the_registry_is_away() {
+async fn error_suggests_mirror_login_when_registry_is_down() {
     if no_root() {
         return;
     }

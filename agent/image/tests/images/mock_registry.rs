@@ -1,4 +1,5 @@
-//! A registry that does as it is told: wrong bytes, broken connections, errors, tokens, delays.
+//! A mock registry with authentication and fault injection: corrupt data, dropped connections,
+//! errors and delays.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -20,44 +21,44 @@ use tokio::task::AbortHandle;
 
 use crate::image_fixtures::Built;
 
-/// What happens to the next request of a path.
+/// A fault to inject into the next request for a path.
 #[derive(Clone, Debug)]
 pub(crate) enum Fault {
-    /// Answers this status.
+    /// Responds with this HTTP status.
     Status(u16),
-    /// Sends this many bytes of the content and breaks the connection.
+    /// Drops the connection after sending this many bytes.
     Break(usize),
-    /// Inverts the byte at this place.
+    /// Inverts the byte at this offset.
     Damage(usize),
-    /// Sends the content with this behind it.
+    /// Appends these bytes to the content.
     Append(&'static [u8]),
-    /// Sends half of the content, and the rest when [`Server::release`] says so.
+    /// Sends half of the content, then waits for [`Server::release`].
     Hold,
-    /// Knows nothing of ranges.
+    /// Ignores the Range header.
     NoRange,
-    /// Points there instead.
+    /// Redirects to this URL.
     Redirect(String),
 }
 
-/// How the registry wants to be talked to.
+/// Authentication required by the registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Access {
     #[default]
     Open,
-    /// A token from its own token server, which takes `user` and `pass` or, if allowed, nobody.
+    /// Bearer tokens, issued for `user`:`pass` or, if allowed, anonymously.
     Token { anonymous: bool },
-    /// `user` and `pass`.
+    /// Basic authentication with `user`:`pass`.
     Basic,
 }
 
 #[derive(Default)]
 struct State {
-    /// By path below `/v2/`; with a media type.
+    /// Media type and content, keyed by path relative to `/v2/`.
     content: BTreeMap<String, (String, Vec<u8>)>,
     faults: BTreeMap<String, VecDeque<Fault>>,
-    /// Paths asked for, with the range if there was one.
+    /// Requested paths, each followed by its range, if any.
     requests: Vec<String>,
-    /// Of all requests, also of those that are refused: paths, and what came to authenticate them.
+    /// Path and Authorization header of every request, including rejected ones.
     authorizations: Vec<(String, String)>,
     access: Access,
     tokens: usize,
@@ -76,7 +77,7 @@ impl Drop for Server {
     }
 }
 
-/// `user` at the server, who is let in with `pass`.
+/// Returns credentials for `user` at the server. The correct password is `pass`.
 pub(crate) fn user_at(server: &Server, password: &str) -> Logins {
     let (username, password) = ("user".to_owned(), password.to_owned());
     let credentials = Credentials::Password { username, password };
@@ -87,7 +88,8 @@ type Body = UnsyncBoxBody<Bytes, io::Error>;
 
 impl Server {
     pub(crate) async fn start() -> Self {
-        // The port stays this process's: else another test's server could answer for one that is away.
+        // Reserve the port until the process exits, so that another test's server cannot take over
+        // the address of a stopped one.
         let reserved = tokio::net::TcpSocket::new_v4().unwrap();
         reserved.set_reuseaddr(true).unwrap();
         reserved.bind(([127, 0, 0, 1], 0).into()).unwrap();
@@ -111,19 +113,19 @@ impl Server {
                 });
                 let connection = hyper::server::conn::http1::Builder::new()
                     .serve_connection(TokioIo::new(stream), service);
-                // Broken connections are part of the game.
+                // Connection errors are expected here.
                 tokio::spawn(async move { drop(connection.await) });
             }
         });
         Self { address, state, gate, task: task.abort_handle() }
     }
 
-    /// `127.0.0.1:PORT/NAME`
+    /// Returns the image reference `127.0.0.1:PORT/NAME`.
     pub(crate) fn name(&self, name: &str) -> String {
         format!("{}/{name}", self.address)
     }
 
-    /// Holds an image under a repository and tag.
+    /// Stores an image under a repository and tag.
     pub(crate) fn push(&self, repository: &str, tag: &str, built: &Built) {
         for blob in built.blobs() {
             self.put(
@@ -154,28 +156,28 @@ impl Server {
         self.state.lock().unwrap().access = access;
     }
 
-    /// Tokens given out so far are no longer good.
+    /// Invalidates all tokens issued so far.
     pub(crate) fn expire_tokens(&self) {
         self.state.lock().unwrap().tokens += 1;
     }
 
-    /// Lets held contents go on, now and from now on.
+    /// Releases all current and future held responses.
     pub(crate) fn release(&self) {
         self.gate.send_replace(true);
     }
 
-    /// How often a path was asked for.
+    /// Returns the number of requests for a path.
     pub(crate) fn asked(&self, path: &str) -> usize {
         let state = self.state.lock().unwrap();
         state.requests.iter().filter(|request| request.split(' ').next() == Some(path)).count()
     }
 
-    /// The path of each request so far, and what came to authenticate it.
+    /// Returns the path and Authorization header of every request so far.
     pub(crate) fn authorizations(&self) -> Vec<(String, String)> {
         self.state.lock().unwrap().authorizations.clone()
     }
 
-    /// All requests for content so far.
+    /// Returns all content requests so far.
     pub(crate) fn requests(&self) -> Vec<String> {
         self.state.lock().unwrap().requests.clone()
     }
@@ -279,7 +281,7 @@ fn pieces(pieces: Vec<io::Result<Vec<u8>>>) -> Body {
     let stream = futures_util::stream::unfold(pieces.into_iter(), |mut pieces| async move {
         let piece = pieces.next()?;
         if piece.is_err() {
-            // What was sent before has to arrive before the connection breaks.
+            // Let the data already sent arrive before dropping the connection.
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         Some((piece.map(|bytes| Frame::data(Bytes::from(bytes))), pieces))

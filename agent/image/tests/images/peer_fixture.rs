@@ -1,5 +1,5 @@
-//! Nodes that have images from each other: each with a store of its own, sent to each other by what a cluster's leader
-//! remembers, without connections between.
+//! An in-process cluster for testing peer-to-peer image distribution. Each node has its own store
+//! and finds peers through the leader's image location table. No network connections are used.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -17,22 +17,22 @@ use shoal_proto::NodeId;
 
 use crate::amd64;
 
-/// How a node answers others.
+/// Behavior of a node when it serves peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Faith {
     #[default]
     Good,
-    /// Has lost the end of its layers.
+    /// Serves truncated layers.
     Short,
-    /// Sends layers with other bytes.
+    /// Serves corrupt layers.
     Wrong,
-    /// Sends more than it was asked for.
+    /// Sends more bytes than requested.
     Endless,
-    /// Says nothing.
+    /// Never responds.
     Stalled,
 }
 
-/// A node of the network.
+/// A simulated node.
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) store: ImageStore,
@@ -45,13 +45,13 @@ struct State {
     holders: Holders,
     stores: BTreeMap<NodeId, ImageStore>,
     faith: BTreeMap<NodeId, Faith>,
-    /// Who has looked for which blob, and whether he was sent to somebody.
+    /// Peer lookups: the blob, the requesting node and whether a peer was found.
     searches: Vec<(Digest, NodeId, bool)>,
-    /// Parts that each has given.
+    /// Number of chunk requests that each node has received.
     given: BTreeMap<NodeId, usize>,
-    /// Names in full of images that services need.
+    /// Fully qualified names of images that services need.
     needed: BTreeSet<String>,
-    /// What nodes have told of.
+    /// Image removals reported by nodes.
     removed: Vec<Removal>,
 }
 
@@ -62,7 +62,7 @@ pub(crate) struct Network {
 
 struct Link {
     own: NodeId,
-    /// The stores know their links.
+    /// Weak, because the stores inside the state hold references to this value.
     state: Weak<Mutex<State>>,
     began: Instant,
 }
@@ -72,7 +72,8 @@ impl Network {
         Self { state: Arc::default(), began: Instant::now() }
     }
 
-    /// A node without images. Its store is in memory: a hundred of them would wait for the disk most of the time.
+    /// Adds a node with an empty store. The store is on tmpfs, because a hundred stores would be
+    /// disk-bound.
     pub(crate) async fn node(&self, number: u128) -> Node {
         self.node_with(number, RegistryConfig::default()).await
     }
@@ -93,44 +94,44 @@ impl Network {
         self.state.lock().unwrap().faith.insert(node.id, faith);
     }
 
-    /// The node tells the managers that it has these.
+    /// Reports to the managers that the node has these manifests.
     pub(crate) fn tell(&self, node: &Node, documents: &[Digest]) {
         let keys = documents.iter().filter_map(|one| ContentKey::of(one.as_str()));
         let mut state = self.state.lock().unwrap();
         state.holders.note(node.id, node.told, keys, std::iter::empty());
     }
 
-    /// Nobody hears of the node any more.
+    /// Makes the node unreachable.
     pub(crate) fn lose(&self, node: NodeId) {
         let mut state = self.state.lock().unwrap();
         state.stores.remove(&node);
     }
 
-    /// A service needs the image of that name from wherever it is.
+    /// Marks the image as needed by a service.
     pub(crate) fn need(&self, name: &Reference) {
         self.state.lock().unwrap().needed.insert(name.to_string());
     }
 
-    /// What is gone from all nodes, in order.
+    /// Returns the image removals reported by all nodes, in order.
     pub(crate) fn removed(&self) -> Vec<Removal> {
         self.state.lock().unwrap().removed.clone()
     }
 
-    /// Who has looked for a blob.
+    /// Returns the nodes that have looked up a blob.
     pub(crate) fn seekers(&self, blob: &Digest) -> BTreeSet<NodeId> {
         let state = self.state.lock().unwrap();
         let own = state.searches.iter().filter(|(one, ..)| one == blob);
         own.map(|(_, node, _)| *node).collect()
     }
 
-    /// Who was sent to the registry for a blob.
+    /// Returns the nodes that found no peer for a blob and fell back to the registry.
     pub(crate) fn sent_away(&self, blob: &Digest) -> Vec<NodeId> {
         let state = self.state.lock().unwrap();
         let own = state.searches.iter().filter(|(one, _, found)| one == blob && !found);
         own.map(|(_, node, _)| *node).collect()
     }
 
-    /// The most parts that one node has given.
+    /// Returns the highest number of chunk requests received by any node.
     pub(crate) fn most_given(&self) -> usize {
         self.state.lock().unwrap().given.values().copied().max().unwrap_or(0)
     }
@@ -186,7 +187,7 @@ impl Peers for Link {
                 (state.stores.get(&peer.node).cloned(), state.faith.get(&peer.node).copied())
             });
             let (store, faith) = found.unwrap_or_default();
-            let store = store.ok_or_else(|| PeerError::Failed("it is gone".to_owned()))?;
+            let store = store.ok_or_else(|| PeerError::Failed("the node is unreachable".to_owned()))?;
             let faith = faith.unwrap_or_default();
             match faith {
                 Faith::Stalled => std::future::pending().await,
@@ -199,7 +200,8 @@ impl Peers for Link {
             let given = store.give_part(&blob, at, length, async {}).await;
             let given = given.map_err(|error| PeerError::Failed(error.to_string()))?;
             let mut part = given.ok_or(PeerError::Missing)?.part;
-            // Documents are checked at once: a layer is not before its end.
+            // Only corrupt layers: manifests and configs are verified immediately, but a layer only
+            // once it is complete.
             if faith == Faith::Wrong && part.size.is_some_and(|size| size > 100_000) {
                 part.data = part.data.iter().map(|byte| !byte).collect();
             }

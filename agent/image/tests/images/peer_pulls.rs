@@ -1,4 +1,4 @@
-//! Images that only other nodes have, and nodes of bad faith among them.
+//! Tests for pulling images from peers, including malicious peers.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,8 @@ use crate::mock_registry::Server;
 use crate::peer_fixture::{Faith, Network, Node};
 use crate::{no_root, reference};
 
-/// A node with an image that was made there, and the name that others know it by. No registry has it.
+/// Creates a node with an imported image that no registry has. Returns the node and the image's
+/// pinned reference.
 async fn made(network: &Network, server: &Server) -> (Node, shoal_image::Reference) {
     let node = network.node(1).await;
     let tag = reference(&server.name("made:1"));
@@ -22,7 +23,7 @@ async fn made(network: &Network, server: &Server) -> (Node, shoal_image::Referen
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_image_that_was_made_on_a_node_comes_from_there() {
+async fn pulls_locally_created_image_from_peer() {
     if no_root() {
         return;
     }
@@ -31,8 +32,8 @@ async fn an_image_that_was_made_on_a_node_comes_from_there() {
     let other = network.node(2).await;
     let id = other.pull(&name).await.unwrap();
     assert!(maker.store.resolve(id.as_str()).await.unwrap().is_some());
-    assert!(server.authorizations().is_empty(), "no registry is asked");
-    // Known there by its tag, though its registry does not have it.
+    assert!(server.authorizations().is_empty(), "the registry should receive no requests");
+    // The tag resolves on the second node although the registry does not have it.
     other.store.adopt_tag(&name).await.unwrap();
     let tag = name.without_digest().unwrap();
     let pinned = other.store.pin(&tag, &Logins::default()).await.unwrap();
@@ -45,11 +46,11 @@ async fn an_image_that_was_made_on_a_node_comes_from_there() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_layer_is_passed_on_in_the_form_that_a_node_has_it_in() {
+async fn peer_serves_layer_in_its_stored_compression() {
     if no_root() {
         return;
     }
-    // A plain layer's blob has the layer's own digest.
+    // The blob digest of an uncompressed layer equals its diff ID.
     for forms in [[Packed::Zstd, Packed::Gzip], [Packed::Gzip, Packed::Plain]] {
         let (server, network) = (Server::start().await, Network::new());
         let [earlier, wanted] = forms.map(|packed| image(&[layer(&[("file", "text")], packed)]));
@@ -63,7 +64,7 @@ async fn a_layer_is_passed_on_in_the_form_that_a_node_has_it_in() {
         let named = shoal_image::Digest::of(&wanted.layers[0].blob);
         let given =
             first.store.give_part(&first.store.meant_blob(named, false), 0, 1, async {}).await;
-        assert!(given.unwrap().is_none(), "who names a blob gets no other");
+        assert!(given.unwrap().is_none(), "a request for an exact blob must not return a different blob");
         drop(server);
         let second = network.node(2).await;
         assert_eq!(second.pull(&name).await.unwrap(), wanted.id());
@@ -72,7 +73,7 @@ async fn a_layer_is_passed_on_in_the_form_that_a_node_has_it_in() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_services_need_is_not_pruned_and_what_goes_is_told() {
+async fn prune_keeps_service_images_and_reports_removals() {
     if no_root() {
         return;
     }
@@ -98,7 +99,7 @@ async fn what_services_need_is_not_pruned_and_what_goes_is_told() {
     let names = ["other:1".to_owned(), "spare:1".to_owned()];
     assert_eq!(told, [(&other, &names[..1], true), (&spare, &names[1..], true)]);
 
-    // Nobody can say any more what is needed. By its name it goes all the same.
+    // Without a manager, prune cannot know which images are in use. Removal by name still works.
     drop(network);
     let refused = node.store.prune(all).await.unwrap_err();
     assert!(matches!(refused, ImageError::NoManager), "{refused}");
@@ -106,11 +107,11 @@ async fn what_services_need_is_not_pruned_and_what_goes_is_told() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_of_bad_faith_cost_time_and_no_image() {
+async fn malicious_peers_only_delay_pull() {
     if no_root() {
         return;
     }
-    // One that says nothing costs ten seconds.
+    // Each stalled peer adds a 10-second timeout.
     for (faith, count) in [(Faith::Wrong, 3), (Faith::Endless, 3), (Faith::Stalled, 1)] {
         let (server, network) = (Server::start().await, Network::new());
         let (maker, name) = made(&network, &server).await;
@@ -125,7 +126,7 @@ async fn nodes_of_bad_faith_cost_time_and_no_image() {
         liars.iter().for_each(|liar| network.set(liar, faith));
         let began = Instant::now();
         let node = network.node(9).await;
-        let id = node.pull(&name).await.expect("one has it");
+        let id = node.pull(&name).await.expect("an honest peer has the image");
         assert!(maker.store.resolve(id.as_str()).await.unwrap().is_some());
         assert!(began.elapsed() < Duration::from_secs(45), "{faith:?}: {:?}", began.elapsed());
         assert_eq!(node.store.verify(None).await.unwrap(), []);
@@ -133,7 +134,7 @@ async fn nodes_of_bad_faith_cost_time_and_no_image() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn when_all_others_lie_the_registry_is_there() {
+async fn falls_back_to_registry_when_all_peers_are_malicious() {
     if no_root() {
         return;
     }
@@ -153,9 +154,9 @@ async fn when_all_others_lie_the_registry_is_there() {
         network.set(&liar, faith);
         let node = network.node(2).await;
         let pull = tokio::time::timeout(Duration::from_secs(25), node.pull(&names[0]));
-        assert_eq!(pull.await.expect("it is not waited for").unwrap(), built.id());
+        assert_eq!(pull.await.expect("the pull should not wait for the malicious peer").unwrap(), built.id());
         assert_eq!(node.store.verify(None).await.unwrap(), []);
-        // What nobody else has comes from the liar all the same.
+        // The malicious peer is still used if it is the only source.
         drop(server);
         assert_eq!(node.pull(&names[1]).await.unwrap(), small.id());
     }

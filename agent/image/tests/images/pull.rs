@@ -1,4 +1,4 @@
-//! What a pull promises when the registry behaves.
+//! Tests pulls from a well-behaved registry.
 
 use shoal_image::{Credentials, ImageError, LayerState, Logins, PullEvent, RegistryError};
 
@@ -7,7 +7,7 @@ use crate::mock_registry::{Access, Server, user_at};
 use crate::{Store, amd64, no_root, read, reference};
 
 #[tokio::test]
-async fn an_image_comes_whole_with_layers_of_every_kind() {
+async fn pulls_gzip_zstd_and_uncompressed_layers() {
     if no_root() {
         return;
     }
@@ -49,7 +49,7 @@ async fn an_image_comes_whole_with_layers_of_every_kind() {
 }
 
 #[tokio::test]
-async fn an_index_gives_the_platforms_image_and_its_own_digest() {
+async fn index_selects_platform_and_records_index_digest() {
     if no_root() {
         return;
     }
@@ -73,7 +73,7 @@ async fn an_index_gives_the_platforms_image_and_its_own_digest() {
         store.store.pull(&reference(&name), &arm64, &Logins::default(), |_| ()).await.unwrap();
     assert_eq!(other.id, arm.id());
     let meant = store.store.resolve(&pinned).await.unwrap().unwrap();
-    assert_eq!(meant.id == amd.id(), cfg!(target_arch = "x86_64"), "services are pinned to it");
+    assert_eq!(meant.id == amd.id(), cfg!(target_arch = "x86_64"), "the index digest, which services pin, should resolve to the native image");
     let s390x = "linux/s390x".parse().unwrap();
     let error = store
         .store
@@ -87,7 +87,7 @@ async fn an_index_gives_the_platforms_image_and_its_own_digest() {
 }
 
 #[tokio::test]
-async fn an_image_may_say_that_it_was_made_in_the_year_1() {
+async fn accepts_creation_date_in_year_1() {
     if no_root() {
         return;
     }
@@ -104,7 +104,7 @@ async fn an_image_may_say_that_it_was_made_in_the_year_1() {
 }
 
 #[tokio::test]
-async fn a_pinned_image_that_is_here_needs_no_registry() {
+async fn pull_by_digest_uses_local_image_without_registry() {
     if no_root() {
         return;
     }
@@ -119,7 +119,7 @@ async fn a_pinned_image_that_is_here_needs_no_registry() {
 }
 
 #[tokio::test]
-async fn a_tag_that_moves_is_followed_and_only_new_layers_are_fetched() {
+async fn moved_tag_fetches_only_new_layers() {
     if no_root() {
         return;
     }
@@ -140,7 +140,7 @@ async fn a_tag_that_moves_is_followed_and_only_new_layers_are_fetched() {
 }
 
 #[tokio::test]
-async fn the_same_layer_twice_and_no_layers_at_all_are_images_too() {
+async fn accepts_duplicate_layers_and_no_layers() {
     if no_root() {
         return;
     }
@@ -155,7 +155,7 @@ async fn the_same_layer_twice_and_no_layers_at_all_are_images_too() {
 }
 
 #[tokio::test]
-async fn tokens_and_passwords_are_given_when_asked_for() {
+async fn responds_to_bearer_and_basic_challenges() {
     if no_root() {
         return;
     }
@@ -181,7 +181,7 @@ async fn tokens_and_passwords_are_given_when_asked_for() {
 }
 
 #[tokio::test]
-async fn a_name_means_what_its_registry_says_or_has_said_last() {
+async fn tag_resolves_via_registry_or_cached_digest() {
     if no_root() {
         return;
     }
@@ -200,7 +200,7 @@ async fn a_name_means_what_its_registry_says_or_has_said_last() {
     let address = server.address;
     drop(server);
     let free = || std::net::TcpStream::connect(address).is_err();
-    crate::wait(free, || "the server does not stop".to_owned()).await;
+    crate::wait(free, || "the server did not stop".to_owned()).await;
     assert_eq!(digest(&name).await.unwrap(), built[1].digest());
     assert!(store.store.pin(&name, &Logins::default()).await.unwrap().is_remembered);
     assert!(digest(&other).await.is_err());
@@ -208,11 +208,11 @@ async fn a_name_means_what_its_registry_says_or_has_said_last() {
     let archive = crate::image_fixtures::tar(&[("a", "x")]);
     let options = shoal_image::ImportOptions::new(other.clone());
     let made = store.store.import(&archive[..], options).await.unwrap();
-    assert_eq!(digest(&other).await.unwrap(), made.manifest_digest, "no registry is asked");
+    assert_eq!(digest(&other).await.unwrap(), made.manifest_digest, "an imported image should resolve without a registry");
 }
 
 #[tokio::test]
-async fn credentials_go_to_no_other_registry() {
+async fn credentials_are_not_sent_to_other_registries() {
     if no_root() {
         return;
     }
@@ -227,7 +227,7 @@ async fn credentials_go_to_no_other_registry() {
 }
 
 #[tokio::test]
-async fn an_identity_token_is_good_for_others() {
+async fn identity_token_is_exchanged_for_access_token() {
     if no_root() {
         return;
     }
@@ -244,7 +244,7 @@ async fn an_identity_token_is_good_for_others() {
 }
 
 #[tokio::test]
-async fn a_login_is_tried_without_an_image() {
+async fn verifies_credentials_without_an_image() {
     let (server, store) = (Server::start().await, Store::new().await);
     let host = server.address.to_string();
     for access in [Access::Token { anonymous: false }, Access::Basic] {
@@ -263,7 +263,7 @@ async fn a_login_is_tried_without_an_image() {
 }
 
 #[tokio::test]
-async fn a_token_that_runs_out_on_the_way_is_replaced() {
+async fn refreshes_token_that_expires_during_pull() {
     if no_root() {
         return;
     }
@@ -284,7 +284,7 @@ async fn a_token_that_runs_out_on_the_way_is_replaced() {
 }
 
 #[tokio::test]
-async fn an_image_without_a_platform_is_taken_as_it_is() {
+async fn accepts_image_without_platform() {
     if no_root() {
         return;
     }

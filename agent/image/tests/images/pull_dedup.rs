@@ -1,4 +1,5 @@
-//! What is asked for by many at once is done once, and given up only when nobody wants it.
+//! Tests deduplication of concurrent pulls. Shared work runs once and is canceled only when its
+//! last waiter is gone.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ fn app(server: &Server) -> (Built, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fifty_pulls_of_an_image_fetch_it_once() {
+async fn concurrent_pulls_fetch_image_once() {
     if no_root() {
         return;
     }
@@ -29,7 +30,7 @@ async fn fifty_pulls_of_an_image_fetch_it_once() {
             tokio::spawn(async move { store.pull(&name).await })
         })
         .collect();
-    crate::wait(|| server.asked(&blob) > 0, || "the layer is not asked for".to_owned()).await;
+    crate::wait(|| server.asked(&blob) > 0, || "the layer was not requested".to_owned()).await;
     server.release();
     for pull in pulls {
         assert_eq!(pull.await.unwrap().unwrap().id, built.id());
@@ -43,7 +44,7 @@ async fn fifty_pulls_of_an_image_fetch_it_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_images_share_a_layer_that_is_under_way() {
+async fn two_images_share_inflight_layer() {
     if no_root() {
         return;
     }
@@ -57,10 +58,10 @@ async fn two_images_share_a_layer_that_is_under_way() {
         tokio::spawn(async move { store.pull(&name).await })
     };
     let first = pull("1");
-    crate::wait(|| server.asked(&blob) > 0, || "the layer is not asked for".to_owned()).await;
+    crate::wait(|| server.asked(&blob) > 0, || "the layer was not requested".to_owned()).await;
     let second = pull("2");
     let config = format!("app/blobs/{}", other.id());
-    crate::wait(|| server.asked(&config) > 0, || "the second pull does not start".to_owned()).await;
+    crate::wait(|| server.asked(&config) > 0, || "the second pull did not start".to_owned()).await;
     server.release();
     first.await.unwrap().unwrap();
     assert_eq!(second.await.unwrap().unwrap().id, other.id());
@@ -68,7 +69,7 @@ async fn two_images_share_a_layer_that_is_under_way() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pull_given_up_by_all_leaves_whole_layers_and_by_one_goes_on() {
+async fn cancellation_keeps_completed_layers_and_other_waiters() {
     if no_root() {
         return;
     }
@@ -82,7 +83,7 @@ async fn a_pull_given_up_by_all_leaves_whole_layers_and_by_one_goes_on() {
     };
     let only = pull();
     let other_layer = || store.count("layers") == 1;
-    crate::wait(other_layer, || "the layer that is not held does not come".to_owned()).await;
+    crate::wait(other_layer, || "the unblocked layer was not downloaded".to_owned()).await;
     only.abort();
     store.settles(1, 1).await;
 
@@ -96,19 +97,19 @@ async fn a_pull_given_up_by_all_leaves_whole_layers_and_by_one_goes_on() {
             store.store.pull(&name, &crate::amd64(), &Logins::default(), tell).await
         }
     });
-    // It hears of the first one's work: it has joined it.
+    // A progress event shows that the second pull has joined the first.
     assert!(heard.recv().await.is_some());
     first.abort();
     assert!(first.await.unwrap_err().is_cancelled());
     server.release();
     assert_eq!(second.await.unwrap().unwrap().id, built.id());
-    assert_eq!(server.asked(&blob), 2, "the second waiter did not begin again");
+    assert_eq!(server.asked(&blob), 2, "the second waiter should not restart the download");
     let whole = format!("app/blobs/{}", Digest::of(&built.layers[1].blob));
-    assert_eq!(server.asked(&whole), 1, "what had come whole was there");
+    assert_eq!(server.asked(&whole), 1, "the completed layer should be reused");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_layer_of_a_pull_that_was_given_up_outlives_the_agent_and_is_pruned() {
+async fn layer_from_canceled_pull_survives_restart_until_pruned() {
     if no_root() {
         return;
     }
@@ -120,7 +121,7 @@ async fn a_layer_of_a_pull_that_was_given_up_outlives_the_agent_and_is_pruned() 
         async move { store.pull(&name).await }
     });
     let other_layer = || store.count("layers") == 1;
-    crate::wait(other_layer, || "the layer that is not held does not come".to_owned()).await;
+    crate::wait(other_layer, || "the unblocked layer was not downloaded".to_owned()).await;
     pull.abort();
     assert!(pull.await.unwrap_err().is_cancelled());
     store.settles(1, 1).await;
@@ -131,7 +132,7 @@ async fn a_layer_of_a_pull_that_was_given_up_outlives_the_agent_and_is_pruned() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_pull_waits_for_another_registry_that_names_its_layer() {
+async fn pull_does_not_wait_for_same_layer_from_another_registry() {
     if no_root() {
         return;
     }
@@ -140,7 +141,7 @@ async fn no_pull_waits_for_another_registry_that_names_its_layer() {
     slow.fault(&blob, Fault::Hold);
     let store = Store::new().await;
     let second = async {
-        crate::wait(|| slow.asked(&blob) > 0, || "the layer is not asked for".to_owned()).await;
+        crate::wait(|| slow.asked(&blob) > 0, || "the layer was not requested".to_owned()).await;
         store.pull(&honest.name("app:1")).await.unwrap();
         assert_eq!(honest.asked(&blob), 1);
         slow.release();

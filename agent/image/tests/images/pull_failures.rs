@@ -1,4 +1,4 @@
-//! What a pull promises when the registry, the network or the disk doesn't behave.
+//! Tests for pulls under registry, network and disk faults.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +13,8 @@ use crate::image_fixtures::{
 use crate::mock_registry::{Fault, Server};
 use crate::{Store, no_root, read};
 
-/// An image with one layer that takes several pieces, and the path of the layer's blob.
+/// Pushes an image whose only layer spans several chunks. Returns the image and the layer's request
+/// path.
 fn app(server: &Server) -> (Built, String) {
     let built = image(&[big(7, 1 << 20)]);
     server.push("app", "1", &built);
@@ -30,7 +31,7 @@ async fn fails(server: &Server) -> ImageError {
 }
 
 #[tokio::test]
-async fn damaged_blobs_are_refused_and_leave_nothing() {
+async fn corrupt_blobs_are_rejected_and_cleaned_up() {
     if no_root() {
         return;
     }
@@ -63,7 +64,7 @@ async fn damaged_blobs_are_refused_and_leave_nothing() {
 }
 
 #[tokio::test]
-async fn a_layer_that_is_not_what_the_configuration_says_is_refused() {
+async fn rejects_layers_that_do_not_match_config() {
     if no_root() {
         return;
     }
@@ -78,11 +79,11 @@ async fn a_layer_that_is_not_what_the_configuration_says_is_refused() {
     );
     server.push("app", "1", &with_config(config, &[wrong.clone(), wrong]));
     let error = fails(&server).await.to_string();
-    assert!(error.contains("2 layers and its configuration 1"), "{error}");
+    assert!(error.contains("2 layers but the configuration has 1"), "{error}");
 }
 
 #[tokio::test]
-async fn a_layer_that_is_named_as_a_configuration_is_not_read() {
+async fn large_layer_referenced_as_config_is_not_read() {
     if no_root() {
         return;
     }
@@ -100,7 +101,7 @@ async fn a_layer_that_is_named_as_a_configuration_is_not_read() {
 }
 
 #[tokio::test]
-async fn a_broken_transfer_goes_on_where_it_broke() {
+async fn interrupted_download_resumes_at_offset() {
     if no_root() {
         return;
     }
@@ -127,7 +128,7 @@ async fn a_broken_transfer_goes_on_where_it_broke() {
 }
 
 #[tokio::test]
-async fn a_server_without_ranges_starts_again() {
+async fn download_restarts_without_range_support() {
     if no_root() {
         return;
     }
@@ -139,7 +140,7 @@ async fn a_server_without_ranges_starts_again() {
 }
 
 #[tokio::test]
-async fn a_transfer_that_never_gets_on_is_given_up() {
+async fn download_without_progress_fails_after_retries() {
     if no_root() {
         return;
     }
@@ -154,7 +155,7 @@ async fn a_transfer_that_never_gets_on_is_given_up() {
 }
 
 #[tokio::test]
-async fn documents_that_break_off_are_fetched_again() {
+async fn interrupted_manifest_and_config_fetches_are_retried() {
     if no_root() {
         return;
     }
@@ -170,7 +171,7 @@ async fn documents_that_break_off_are_fetched_again() {
 }
 
 #[tokio::test]
-async fn answers_that_are_no_image_say_what_they_are() {
+async fn invalid_responses_produce_specific_errors() {
     if no_root() {
         return;
     }
@@ -178,12 +179,12 @@ async fn answers_that_are_no_image_say_what_they_are() {
     let (built, blob) = app(&server);
     let manifest = "app/manifests/1";
     server.fault(manifest, Fault::Status(418));
-    assert!(fails(&server).await.to_string().contains("answers 418"));
+    assert!(fails(&server).await.to_string().contains("returned HTTP 418"));
     server.fault(manifest, Fault::Status(403));
     assert!(fails(&server).await.to_string().contains("denies access to app (on purpose)"));
     server.fault(&blob, Fault::Status(404));
     let error = fails(&server).await.to_string();
-    assert!(error.contains("has lost the blob") && error.contains(&blob[10..]), "{error}");
+    assert!(error.contains("is missing blob") && error.contains(&blob[10..]), "{error}");
     for (content, word) in [
         (&b"<html>"[..], "not valid"),
         (&vec![b' '; 5 << 20], "longer than"),
@@ -199,7 +200,7 @@ async fn answers_that_are_no_image_say_what_they_are() {
 }
 
 #[tokio::test]
-async fn an_unknown_image_and_an_absent_registry_are_told_apart() {
+async fn distinguishes_unknown_image_from_unreachable_registry() {
     let (server, store) = (Server::start().await, Store::new().await);
     let error = store.pull(&server.name("nothing:here")).await.unwrap_err();
     assert!(matches!(error, ImageError::Registry(RegistryError::NotFound { .. })), "{error}");
@@ -207,15 +208,15 @@ async fn an_unknown_image_and_an_absent_registry_are_told_apart() {
     let name = server.name("app");
     let address = server.address;
     drop(server);
-    // The port is free when the server's task is gone.
+    // The port is released only once the server task has exited.
     let free = || std::net::TcpStream::connect(address).is_err();
-    crate::wait(free, || "the server does not stop".to_owned()).await;
+    crate::wait(free, || "the server did not stop".to_owned()).await;
     let error = store.pull(&name).await.unwrap_err();
     assert!(matches!(error, ImageError::Registry(RegistryError::Refused { .. })), "{error}");
 }
 
 #[tokio::test]
-async fn a_full_disk_is_named_and_cleaned_up() {
+async fn full_disk_is_reported_and_cleaned_up() {
     if no_root() {
         return;
     }
@@ -239,21 +240,22 @@ async fn a_full_disk_is_named_and_cleaned_up() {
     assert!(matches!(&error, ImageError::DiskFull { path } if *path == disk.path()), "{error}");
     let empty = || crate::names(&disk.path().join("tmp")).is_empty();
     let clean = || empty() && crate::names(&disk.path().join("trash")).is_empty();
-    crate::wait(clean, || "partial layers stay".to_owned()).await;
+    crate::wait(clean, || "partial layers were not removed".to_owned()).await;
     pull("small:1").await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_image_does_not_take_the_last_of_a_disk() {
+async fn pull_preserves_free_space_reserve() {
     if no_root() {
         return;
     }
-    // A layer of some kilobytes.
+    // The compressed layer is only a few kilobytes.
     leaves_room(layer(&[("zeros", &"0".repeat(80 << 20))], Packed::Zstd)).await;
     leaves_room(sparse(20_000, 80 << 20)).await;
 }
 
-/// A file of that size, with one byte in each of its first blocks.
+/// Returns a layer with a sparse file of `size` bytes that has one byte in each of its first
+/// `blocks` blocks.
 fn sparse(blocks: usize, size: u64) -> Layer {
     let map: Vec<_> = (0..blocks).map(|block| format!("{},1", block * 4096)).collect();
     let (map, size, mut head) = (map.join(","), size.to_string(), tar::Builder::new(Vec::new()));
@@ -264,7 +266,7 @@ fn sparse(blocks: usize, size: u64) -> Layer {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn holes_are_verified_only_while_somebody_waits() {
+async fn verifying_sparse_file_is_cancellable() {
     if no_root() {
         return;
     }
@@ -273,7 +275,7 @@ async fn holes_are_verified_only_while_somebody_waits() {
     store.pull(&server.name("app:1")).await.unwrap();
     let patience = std::time::Duration::from_secs(1);
     assert!(tokio::time::timeout(patience, store.store.verify(None)).await.is_err());
-    // What it has unpacked for that goes.
+    // Files extracted for the verification are removed.
     store.settles(1, 3).await;
 }
 
@@ -300,12 +302,12 @@ async fn leaves_room(large: Layer) {
     done.store(true, Ordering::Relaxed);
     let least = least.join().unwrap();
     assert!(matches!(error, ImageError::DiskFull { .. }), "{error}");
-    // 5 %, and what is written between two looks.
-    assert!(least > 2 << 20, "{least} bytes were left for others");
+    // The 5% reserve, less what is written between two free space checks.
+    assert!(least > 2 << 20, "free space dropped to {least} bytes");
 }
 
 #[tokio::test]
-async fn an_allowed_plain_registry_is_not_asked_for_tls() {
+async fn plain_http_registry_skips_tls() {
     if no_root() {
         return;
     }
@@ -318,7 +320,7 @@ async fn an_allowed_plain_registry_is_not_asked_for_tls() {
     assert_eq!(store.pull(&server.name("app:1")).await.unwrap().id, built.id());
 }
 
-/// A small file system that goes with the test.
+/// A small tmpfs that is unmounted on drop.
 struct Disk(tempfile::TempDir);
 
 impl Disk {

@@ -1,4 +1,4 @@
-//! What a push promises, to Debian's `docker-registry`.
+//! Tests pushes against Debian's `docker-registry`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,14 +15,14 @@ use crate::mock_registry::{Access, Server};
 use crate::real_registry::{Registry, cannot_run};
 use crate::{Store, no_root, read, reference};
 
-/// An image of one layer, which no compression makes smaller.
+/// Imports an image with one incompressible layer.
 async fn imported(store: &Store, name: &str) -> Image {
     let archive = big(9, 4 << 20).blob;
     let options = ImportOptions::new(reference(name));
     store.store.import(&archive[..], options).await.unwrap()
 }
 
-/// The digest that the registry knows it by, and what has become of its layers.
+/// Pushes an image. Returns its digest in the registry and the final states of its layers.
 async fn push(store: &Store, name: &str) -> Result<(Digest, BTreeSet<String>), ImageError> {
     let mut last = std::collections::BTreeMap::new();
     let tell = |event| {
@@ -39,7 +39,7 @@ async fn push(store: &Store, name: &str) -> Result<(Digest, BTreeSet<String>), I
 }
 
 #[tokio::test]
-async fn a_registry_is_sent_what_it_does_not_have() {
+async fn uploads_only_missing_blobs() {
     if cannot_run() {
         return;
     }
@@ -56,7 +56,7 @@ async fn a_registry_is_sent_what_it_does_not_have() {
     assert_eq!(pulled.id, image.id);
     assert_eq!(read(elsewhere.layers(&pulled).await[0].join("big")).len(), 4 << 20);
 
-    // What the registry has in another repository is not sent either.
+    // Blobs that exist in another repository are mounted instead of uploaded.
     let other = registry.name("other/app:1");
     imported(&store, &other).await;
     assert_eq!(push(&store, &other).await.unwrap().1, became(&["Mounted"]));
@@ -66,7 +66,7 @@ async fn a_registry_is_sent_what_it_does_not_have() {
 }
 
 #[tokio::test]
-async fn an_image_keeps_its_digest_though_its_layer_is_here_in_another_compression() {
+async fn push_preserves_digest_when_local_layer_compression_differs() {
     if cannot_run() {
         return;
     }
@@ -90,7 +90,7 @@ async fn an_image_keeps_its_digest_though_its_layer_is_here_in_another_compressi
 }
 
 #[tokio::test]
-async fn somebody_elses_index_that_lists_an_image_is_not_pushed_with_it() {
+async fn push_ignores_unrelated_index_that_lists_the_image() {
     if cannot_run() {
         return;
     }
@@ -100,7 +100,7 @@ async fn somebody_elses_index_that_lists_an_image_is_not_pushed_with_it() {
     server.push("app", "good", &good);
     server.push("app", "evil", &evil);
     server.manifest("app", "both", INDEX, &index(&[("s390x", &evil), ("amd64", &good)]));
-    // The same image by another manifest, which comes first.
+    // A second manifest for the same image, which is pulled first.
     let twin = [&good.manifest[..], b" "].concat();
     server.manifest("app", "twin", MANIFEST, &twin);
     for tag in ["twin", "good", "evil", "both"] {
@@ -113,7 +113,7 @@ async fn somebody_elses_index_that_lists_an_image_is_not_pushed_with_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_image_that_an_index_lists_again_and_again_is_pushed_once() {
+async fn duplicate_index_entries_are_pushed_once() {
     if cannot_run() {
         return;
     }
@@ -131,7 +131,8 @@ async fn an_image_that_an_index_lists_again_and_again_is_pushed_once() {
     assert_eq!(server.asked(&format!("copy/blobs/{}", built.id())), 1);
 }
 
-/// Passes on to a registry, and cuts the first `cuts` connections that have brought as many bytes.
+/// Starts a registry proxy that drops the first `cuts` connections to send more than `bytes`.
+/// Returns its port.
 async fn cutting(to: u16, cuts: usize, bytes: usize) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -169,7 +170,7 @@ async fn cutting(to: u16, cuts: usize, bytes: usize) -> u16 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broken_upload_goes_on() {
+async fn interrupted_upload_resumes() {
     if cannot_run() {
         return;
     }
@@ -181,7 +182,8 @@ async fn a_broken_upload_goes_on() {
     assert_eq!(Store::new().await.pull(&registry.name("app:1")).await.unwrap().id, image.id);
 }
 
-/// Passes on to a registry, but for requests with more than so many bytes.
+/// Starts a registry proxy that rejects uploads larger than `most` bytes with 413. Returns its
+/// port.
 async fn narrow(to: u16, most: usize) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -197,7 +199,7 @@ async fn narrow(to: u16, most: usize) -> u16 {
                 });
                 let mut buffer = vec![0; 64 << 10];
                 while let Ok(length @ 1..) = from.read(&mut buffer).await {
-                    // A request begins with what is read first after an answer.
+                    // The first read after a response contains the start of the next request.
                     let head = String::from_utf8_lossy(&buffer[..length.min(2000)]).to_lowercase();
                     let length_of =
                         head.lines().find_map(|line| line.strip_prefix("content-length: "));
@@ -221,7 +223,7 @@ async fn narrow(to: u16, most: usize) -> u16 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_registry_that_takes_no_large_blob_gets_it_in_parts() {
+async fn falls_back_to_chunked_upload_on_413() {
     if cannot_run() {
         return;
     }
@@ -233,7 +235,7 @@ async fn a_registry_that_takes_no_large_blob_gets_it_in_parts() {
 }
 
 #[tokio::test]
-async fn what_can_not_be_pushed_says_why() {
+async fn push_errors_identify_the_cause() {
     if no_root() {
         return;
     }

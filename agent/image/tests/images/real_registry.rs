@@ -1,4 +1,4 @@
-//! Debian's `docker-registry`: a real one, over plain HTTP and over TLS.
+//! Tests against a real registry (Debian's `docker-registry`), over plain HTTP and TLS.
 
 use std::fs;
 use std::net::TcpListener;
@@ -19,7 +19,7 @@ use crate::{Store, no_root, read, skip};
 
 const BINARY: &str = "/usr/bin/docker-registry";
 
-/// A registry process with a folder of its own.
+/// A registry process with its own temporary directory.
 pub(crate) struct Registry {
     child: Child,
     folder: TempDir,
@@ -39,17 +39,17 @@ impl Registry {
         Self::start_with(tls, "", "").await
     }
 
-    /// Over TLS, for who shows a certificate of its authority.
+    /// Starts a TLS registry that requires a client certificate signed by its CA.
     async fn start_for_nodes() -> Self {
         Self::start_with(true, ", clientcas: [ca.crt]", "").await
     }
 
-    /// Over TLS, for whom this `auth` of its settings lets in.
+    /// Starts a TLS registry with the given `auth` configuration section.
     pub(crate) async fn start_for(auth: &str) -> Self {
         Self::start_with(true, "", &format!("auth: {auth}\n")).await
     }
 
-    /// Settings that trust its certificate.
+    /// Returns a client configuration that trusts this registry's CA.
     pub(crate) fn trusted(&self) -> RegistryConfig {
         let ca_files = vec![self.folder.path().join("ca.crt")];
         let mut config = RegistryConfig::default();
@@ -59,7 +59,7 @@ impl Registry {
 
     async fn start_with(tls: bool, more: &str, auth: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        // Free now; the registry can't be told to choose one itself.
+        // The registry cannot pick a port itself, so find one that is currently free.
         let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let root = folder.path();
         let mut config = format!(
@@ -93,7 +93,7 @@ impl Registry {
         registry
     }
 
-    /// `localhost:PORT/NAME`
+    /// Returns the image reference `localhost:PORT/NAME`.
     pub(crate) fn name(&self, name: &str) -> String {
         format!("localhost:{}/{name}", self.port)
     }
@@ -112,7 +112,7 @@ impl Registry {
         builder.build().unwrap()
     }
 
-    /// Pushes as distribution-spec's "Pushing a blob monolithically" says.
+    /// Pushes an image as described in distribution-spec, "Pushing a blob monolithically".
     async fn push(&self, repository: &str, tag: &str, built: &Built) {
         let client = self.client();
         let base = format!("{}://localhost:{}", self.scheme, self.port);
@@ -143,7 +143,7 @@ fn root_log(registry: &Registry) -> std::path::PathBuf {
     registry.folder.path().join("log")
 }
 
-/// An authority, and a server's certificate for this machine.
+/// Writes a CA certificate, a server certificate for localhost and a client certificate.
 fn certificates(folder: &Path) {
     use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
     let authority_key = KeyPair::generate().unwrap();
@@ -168,7 +168,7 @@ pub(crate) fn cannot_run() -> bool {
 }
 
 #[tokio::test]
-async fn images_come_by_tag_and_digest_over_plain_http() {
+async fn pulls_by_tag_and_digest_over_plain_http() {
     if cannot_run() {
         return;
     }
@@ -199,7 +199,7 @@ async fn images_come_by_tag_and_digest_over_plain_http() {
 }
 
 #[tokio::test]
-async fn tls_needs_the_authoritys_certificate_and_says_where() {
+async fn unknown_ca_error_names_certificate_path() {
     if cannot_run() {
         return;
     }
@@ -219,7 +219,7 @@ async fn tls_needs_the_authoritys_certificate_and_says_where() {
         "{error}"
     );
 
-    // Put there, it is used at once: no restart.
+    // The certificate takes effect without a restart.
     fs::create_dir(place.parent().unwrap()).unwrap();
     fs::copy(registry.folder.path().join("ca.crt"), &place).unwrap();
     assert_eq!(store.pull(&name).await.unwrap().id, built.id());
@@ -242,7 +242,7 @@ async fn tls_needs_the_authoritys_certificate_and_says_where() {
 }
 
 #[tokio::test]
-async fn a_registry_may_want_to_see_a_certificate() {
+async fn authenticates_with_client_certificate() {
     if cannot_run() {
         return;
     }
@@ -265,8 +265,8 @@ async fn a_registry_may_want_to_see_a_certificate() {
     assert!(matches!(known, ImageError::Registry(RegistryError::NotFound { .. })), "{known}");
 }
 
-/// Passes on to a registry, and does harm to the first two answers that are long: one is cut off, one has a wrong
-/// byte. Counts them.
+/// Starts a proxy to the registry that truncates the first long response and corrupts a byte of the
+/// second. Counts long responses in `harmed` and returns the proxy's port.
 async fn faulty(to: u16, harmed: Arc<AtomicUsize>) -> u16 {
     const LONG: usize = 300_000;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -304,7 +304,7 @@ async fn faulty(to: u16, harmed: Arc<AtomicUsize>) -> u16 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cuts_and_wrong_bytes_on_the_way_leave_nothing_wrong() {
+async fn truncated_and_corrupt_responses_do_not_corrupt_store() {
     if cannot_run() {
         return;
     }
@@ -313,7 +313,7 @@ async fn cuts_and_wrong_bytes_on_the_way_leave_nothing_wrong() {
     registry.push("app", "1", &built).await;
     let harmed = Arc::new(AtomicUsize::new(0));
     let name = format!("localhost:{}/app:1", faulty(registry.port, Arc::clone(&harmed)).await);
-    // The first goes on after the cut, and meets the wrong byte.
+    // The first pull resumes after the truncation and then fails on the corrupt byte.
     store.pull(&name).await.unwrap_err();
     assert_eq!(store.count("layers"), 0);
     assert_eq!(store.pull(&name).await.unwrap().id, built.id());

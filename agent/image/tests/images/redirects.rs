@@ -1,5 +1,5 @@
-//! What a registry's word is good for: it may store its blobs elsewhere, and nobody there gets this
-//! node's credentials.
+//! Tests registry redirects. A registry may redirect to external blob storage, which must never
+//! receive the node's credentials.
 
 use shoal_image::{Digest, HostConfig, ImageError, Logins, RegistryConfig, RegistryError};
 
@@ -7,7 +7,8 @@ use crate::image_fixtures::{Packed, image, layer};
 use crate::mock_registry::{Access, Fault, Server, user_at};
 use crate::{Store, no_root};
 
-/// A store, `user` and `pass` for a registry, and that with an image whose layer is elsewhere.
+/// Publishes an image whose layer redirects to `storage`. Returns a store, credentials for
+/// `registry` and the layer's path on `storage`.
 async fn app(registry: &Server, storage: &Server) -> (Store, Logins, String) {
     let built = image(&[layer(&[("a", "x")], Packed::Gzip)]);
     let blob = Digest::of(&built.layers[0].blob);
@@ -22,7 +23,7 @@ async fn app(registry: &Server, storage: &Server) -> (Store, Logins, String) {
 }
 
 #[tokio::test]
-async fn credentials_stay_with_the_registry_when_it_points_elsewhere() {
+async fn credentials_are_not_forwarded_on_redirect() {
     if no_root() {
         return;
     }
@@ -36,14 +37,14 @@ async fn credentials_stay_with_the_registry_when_it_points_elsewhere() {
 }
 
 #[tokio::test]
-async fn nobody_but_the_registry_can_ask_for_a_login() {
+async fn auth_challenge_from_redirect_target_is_rejected() {
     if no_root() {
         return;
     }
     for access in [Access::Basic, Access::Token { anonymous: true }] {
         let (registry, storage) = (Server::start().await, Server::start().await);
         let (store, user, blob) = app(&registry, &storage).await;
-        // It answers 401, and names itself as the service that gives tokens.
+        // The storage server responds with 401 and names itself as the token service.
         storage.access(access);
         let error = store.pull_as(&registry.name("app:1"), &user).await.unwrap_err();
         let ImageError::Registry(RegistryError::Astray { to, .. }) = &error else {
@@ -57,7 +58,7 @@ async fn nobody_but_the_registry_can_ask_for_a_login() {
 }
 
 #[tokio::test]
-async fn a_registry_that_points_in_a_circle_is_given_up() {
+async fn redirect_loop_fails() {
     if no_root() {
         return;
     }
@@ -69,6 +70,6 @@ async fn a_registry_that_points_in_a_circle_is_given_up() {
         server.fault("app/manifests/1", Fault::Redirect(here.clone()));
     }
     let error = Store::new().await.pull(&server.name("app:1")).await.unwrap_err().to_string();
-    assert!(error.contains("points on and on"), "{error}");
+    assert!(error.contains("redirects too many times"), "{error}");
     assert_eq!(server.asked("app/manifests/1"), 11);
 }

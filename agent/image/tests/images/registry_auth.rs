@@ -1,4 +1,4 @@
-//! Debian's `docker-registry` over TLS, for those alone who log in: by a password, and by a token service.
+//! Password and token authentication against Debian's `docker-registry` over TLS.
 
 use std::fs;
 
@@ -15,10 +15,11 @@ use crate::image_fixtures::tar;
 use crate::real_registry::{Registry, cannot_run};
 use crate::{Store, reference};
 
-/// `ann` with `pass`, by bcrypt.
+/// An htpasswd entry (bcrypt) for user `ann` with password `pass`.
 const USERS: &str = "ann:$2b$05$abcdefghijklmnopqrstuuZFBUbfXoM8LFiPx8LYlO/sXZB/Cwk3K\n";
 
-/// Ann pushes and pulls; nobody does without her password, and no error has a password in it.
+/// Asserts that push and pull succeed only with ann's password, and that errors never contain a
+/// password.
 async fn lets_ann_alone_in(registry: &Registry) {
     let ann = |password: &str| {
         let (username, password) = ("ann".to_owned(), password.to_owned());
@@ -33,7 +34,7 @@ async fn lets_ann_alone_in(registry: &Registry) {
     push(&ann("pass")).await.unwrap();
     for stranger in [Logins::default(), ann("mistyped")] {
         let refused = [push(&stranger).await.err(), other.pull_as(&name, &stranger).await.err()];
-        for words in refused.map(|error| error.expect("it is refused").to_string()) {
+        for words in refused.map(|error| error.expect("the request should be rejected").to_string()) {
             assert!(words.contains("login") && !words.contains("mistyped"), "{words}");
         }
     }
@@ -41,7 +42,7 @@ async fn lets_ann_alone_in(registry: &Registry) {
 }
 
 #[tokio::test]
-async fn a_password_lets_in() {
+async fn authenticates_with_password() {
     if cannot_run() {
         return;
     }
@@ -52,8 +53,8 @@ async fn a_password_lets_in() {
     lets_ann_alone_in(&Registry::start_for(&auth).await).await;
 }
 
-/// A token for all of `app`, signed with the key of a certificate that it names (distribution, "Token Authentication
-/// Implementation"; RFC 7515).
+/// Creates a token with full access to `app`, signed by the certificate in its `x5c` header
+/// (distribution, "Token Authentication Implementation"; RFC 7515).
 fn token(signer: &rcgen::CertifiedKey<rcgen::KeyPair>) -> String {
     let part = |value: Value| URL_SAFE_NO_PAD.encode(value.to_string());
     let header = json!({"typ": "JWT", "alg": "ES256", "x5c": [STANDARD.encode(signer.cert.der())]});
@@ -67,7 +68,7 @@ fn token(signer: &rcgen::CertifiedKey<rcgen::KeyPair>) -> String {
     format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
 }
 
-/// Gives the token to Ann.
+/// Runs a token service that issues `token` only to ann.
 async fn serve(listener: TcpListener, token: String) {
     let ann = format!("Basic {}", STANDARD.encode("ann:pass"));
     while let Ok((client, _)) = listener.accept().await {
@@ -83,13 +84,13 @@ async fn serve(listener: TcpListener, token: String) {
         };
         let head =
             format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {}", body.len());
-        // Who has gone is told nothing.
+        // The client may have disconnected.
         let _ = lines.get_mut().write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await;
     }
 }
 
 #[tokio::test]
-async fn a_token_service_lets_in() {
+async fn authenticates_with_token_service() {
     if cannot_run() {
         return;
     }

@@ -1,4 +1,4 @@
-//! Removal of images, and of what they leave unneeded.
+//! Tests image removal and garbage collection of unreferenced content.
 
 use shoal_image::ImageError;
 
@@ -7,7 +7,7 @@ use crate::mock_registry::Server;
 use crate::{Store, no_root};
 
 #[tokio::test]
-async fn layers_go_with_the_last_image_that_has_them() {
+async fn layers_are_removed_with_their_last_image() {
     if no_root() {
         return;
     }
@@ -28,7 +28,7 @@ async fn layers_go_with_the_last_image_that_has_them() {
 }
 
 #[tokio::test]
-async fn an_image_in_use_stays_until_forced_and_its_layers_until_unused() {
+async fn removing_image_in_use_requires_force_and_keeps_layers() {
     if no_root() {
         return;
     }
@@ -57,7 +57,7 @@ async fn an_image_in_use_stays_until_forced_and_its_layers_until_unused() {
 }
 
 #[tokio::test]
-async fn ids_and_their_starts_are_names_too() {
+async fn resolves_image_ids_and_id_prefixes() {
     if no_root() {
         return;
     }

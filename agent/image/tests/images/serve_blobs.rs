@@ -1,4 +1,4 @@
-//! Blobs for others.
+//! Tests serving blobs from the store.
 
 use futures_util::TryStreamExt;
 use shoal_image::{Digest, OpenBlob};
@@ -13,7 +13,7 @@ async fn bytes(blob: &OpenBlob, start: u64, length: u64) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_blob_is_read_in_part_or_whole_though_its_image_goes() {
+async fn open_blob_supports_ranges_and_survives_image_removal() {
     if no_root() {
         return;
     }

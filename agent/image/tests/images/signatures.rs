@@ -1,4 +1,4 @@
-//! Images that need a signature are taken with one, and not without.
+//! Tests image signature enforcement.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -12,7 +12,7 @@ use crate::mock_registry::Server;
 use crate::peer_fixture::Network;
 use crate::{Store, no_root, reference};
 
-/// A key pair, with the public key as cosign would read it.
+/// Generates a key pair and parses its public key from cosign's PEM format.
 fn key() -> (EcdsaKeyPair, PublicKey) {
     let random = SystemRandom::new();
     let pair = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &random).unwrap();
@@ -24,7 +24,7 @@ fn key() -> (EcdsaKeyPair, PublicKey) {
     (pair, PublicKey::read(pem.as_bytes()).unwrap())
 }
 
-/// Puts a signature of an image into the registry, as cosign does.
+/// Uploads a cosign signature for an image to the registry.
 fn sign(server: &Server, built: &Built, key: &EcdsaKeyPair) {
     let digest = built.digest();
     let signed = json!({"critical": {"image": {"docker-manifest-digest": digest.as_str()}}});
@@ -43,7 +43,7 @@ fn sign(server: &Server, built: &Built, key: &EcdsaKeyPair) {
 }
 
 #[tokio::test]
-async fn an_image_without_the_signature_that_it_needs_is_not_taken() {
+async fn rejects_image_without_required_signature() {
     if no_root() {
         return;
     }
@@ -64,11 +64,11 @@ async fn an_image_without_the_signature_that_it_needs_is_not_taken() {
     store.settles(0, 0).await;
     sign(&server, &built, &own);
     assert_eq!(store.pull(&server.name("app:1")).await.unwrap().id, built.id());
-    assert!(store.pull(&server.name("free:1")).await.is_ok(), "nothing is said of it");
+    assert!(store.pull(&server.name("free:1")).await.is_ok(), "no signature policy should apply to this repository");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_have_signatures_from_each_other_and_check_them_by_their_own_keys() {
+async fn signatures_from_peers_are_verified_with_local_keys() {
     if no_root() {
         return;
     }
@@ -91,7 +91,7 @@ async fn nodes_have_signatures_from_each_other_and_check_them_by_their_own_keys(
     let address = server.address;
     drop(server);
     let is_away = || std::net::TcpStream::connect(address).is_err();
-    crate::wait(is_away, || "the server does not stop".to_owned()).await;
+    crate::wait(is_away, || "the server did not stop".to_owned()).await;
     assert_eq!(second.pull(&name).await.unwrap(), built.id());
     let refused = stranger.pull(&name).await.unwrap_err();
     assert!(matches!(refused, ImageError::NoSignature { .. }), "{refused}");

@@ -1,4 +1,4 @@
-//! Snapshots, and what a store finds when it is opened again.
+//! Tests snapshots and recovery when a store is reopened.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
@@ -11,7 +11,7 @@ use crate::image_fixtures::{Packed, image, layer, tar};
 use crate::mock_registry::Server;
 use crate::{Store, names, no_root, read, reference};
 
-/// An overlay mounted as a container's root is.
+/// An overlay mount equivalent to a container's rootfs.
 pub(crate) struct Mounted(pub(crate) PathBuf);
 
 impl Mounted {
@@ -34,7 +34,7 @@ impl Drop for Mounted {
 }
 
 #[tokio::test]
-async fn a_snapshot_shows_the_image_and_keeps_what_is_written() {
+async fn snapshot_exposes_image_and_persists_writes() {
     if no_root() {
         return;
     }
@@ -59,7 +59,7 @@ async fn a_snapshot_shows_the_image_and_keeps_what_is_written() {
     drop(mounted);
     assert_eq!(store.store.prepare_snapshot("task-1", &image).await.unwrap(), snapshot);
     assert_eq!(read(snapshot.upper.join("written")), "by the container");
-    assert_eq!(read(snapshot.lower[1].join("etc/kept")), "x", "a layer was written to");
+    assert_eq!(read(snapshot.lower[1].join("etc/kept")), "x", "a lower layer was modified");
     assert_eq!(store.store.snapshots().await.unwrap(), ["task-1"]);
     for _ in 0..2 {
         store.store.remove_snapshot("task-1").await.unwrap();
@@ -69,7 +69,7 @@ async fn a_snapshot_shows_the_image_and_keeps_what_is_written() {
 }
 
 #[tokio::test]
-async fn a_snapshots_root_is_the_images() {
+async fn snapshot_root_inherits_image_mode_and_owner() {
     if no_root() {
         return;
     }
@@ -91,7 +91,7 @@ async fn a_snapshots_root_is_the_images() {
 }
 
 #[tokio::test]
-async fn snapshot_names_and_owners_are_checked() {
+async fn validates_snapshot_name_and_parent() {
     if no_root() {
         return;
     }
@@ -106,7 +106,7 @@ async fn snapshot_names_and_owners_are_checked() {
         assert!(matches!(error, ImageError::SnapshotName(_)), "{id}: {error}");
     }
     store.store.prepare_snapshot("s", &a).await.unwrap();
-    // A step of a build: on the layers of both, and of no image.
+    // A build step's snapshot uses the layers of both images but belongs to no image.
     let layers = [a.layers.clone(), b.layers.clone(), a.layers.clone()].concat();
     let parents = Parents { layers, image: None };
     let step = store.store.prepare_snapshot("step", parents.clone()).await.unwrap();
@@ -120,7 +120,7 @@ async fn snapshot_names_and_owners_are_checked() {
 }
 
 #[tokio::test]
-async fn a_store_opened_again_has_what_was_finished_and_nothing_else() {
+async fn reopen_keeps_complete_content_and_removes_leftovers() {
     if no_root() {
         return;
     }
@@ -129,7 +129,7 @@ async fn a_store_opened_again_has_what_was_finished_and_nothing_else() {
     let image = store.store.import(&archive[..], ImportOptions::new(reference("a"))).await.unwrap();
     let snapshot = store.store.prepare_snapshot("s", &image).await.unwrap();
     fs::write(snapshot.upper.join("written"), "x").unwrap();
-    // What a crash can leave: half a layer, a layer and a blob that no image names, trash.
+    // Simulate crash leftovers: a partial layer, an unreferenced layer and blob, and trash.
     let layer = &snapshot.lower[0];
     for folder in
         ["tmp/99/fs/deep", "layers/77/fs", "layers/78/fs", "trash/1/deep", "snapshots/broken"]
@@ -144,7 +144,7 @@ async fn a_store_opened_again_has_what_was_finished_and_nothing_else() {
     let blob = shoal_image::Digest::of(b"blob");
     fs::write(store.path(&format!("blobs/sha256/{}", blob.hex())), "blob").unwrap();
     fs::write(store.path("blobs/sha256/rubbish"), "x").unwrap();
-    // And a command of a build, on what its step before had written.
+    // Also leave a RUN step's snapshot on top of the previous step's output.
     fs::create_dir_all(store.path("snapshots/step/upper")).unwrap();
     for (link, target) in [("image", "build"), ("layers", ".77")] {
         symlink(target, store.path("snapshots/step").join(link)).unwrap();
@@ -158,7 +158,7 @@ async fn a_store_opened_again_has_what_was_finished_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn what_a_container_has_written_stays_whatever_becomes_of_its_image() {
+async fn container_writes_survive_image_corruption_or_loss() {
     if no_root() {
         return;
     }
@@ -173,7 +173,7 @@ async fn what_a_container_has_written_stays_whatever_becomes_of_its_image() {
     let Store { store, folder } = store;
     store.settle().await.unwrap();
     drop(store);
-    // What a disk can't read any more: a folder does as well. And what it has damaged.
+    // Simulate a read error by replacing the file with a directory, then simulate corruption.
     let open = || ImageStore::open(folder.path(), RegistryConfig::default());
     fs::remove_file(&described).unwrap();
     fs::create_dir(&described).unwrap();
@@ -185,7 +185,7 @@ async fn what_a_container_has_written_stays_whatever_becomes_of_its_image() {
     let store = Store { store: open().await.unwrap(), folder };
     assert_eq!(store.store.snapshot("s").await.unwrap().unwrap().0, snapshot);
 
-    // An image whose layer is gone can't be used: it must be pulled again.
+    // An image with a missing layer is unusable and must be pulled again.
     fs::remove_dir_all(&layer).unwrap();
     let store = store.reopen().await;
     assert!(store.store.resolve(&server.name("app:1")).await.unwrap().is_none());
@@ -202,12 +202,12 @@ async fn what_a_container_has_written_stays_whatever_becomes_of_its_image() {
 }
 
 #[tokio::test]
-async fn a_damaged_index_is_not_taken_for_an_empty_one() {
+async fn corrupt_index_is_not_treated_as_empty() {
     let store = Store::new().await;
     fs::write(store.path("index.json"), "{\"version\":1,").unwrap();
     let folder = store.folder;
     let opened = ImageStore::open(folder.path(), RegistryConfig::default()).await;
-    let Err(error) = opened else { panic!("a damaged index was opened") };
+    let Err(error) = opened else { panic!("the store opened despite a corrupt index") };
     assert!(matches!(&error, ImageError::Index { .. }), "{error}");
     assert!(error.to_string().contains("index.json"), "{error}");
 }

@@ -1,4 +1,4 @@
-//! Where flows can lead to, as the rules in force have it, and what is wrong with a flow by that.
+//! Valid flow destinations under the applied rules, and the checks that classify a flow as stale.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -12,49 +12,49 @@ use crate::model::firewall::View;
 use crate::model::marks::{MARK, MARK_MASK};
 use crate::model::masquerade::EPHEMERAL;
 
-/// Where flows can lead to.
+/// Snapshot of the addresses and ports that flows may use.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Places {
-    /// Everything else is none of the engine's.
+    /// Subnets managed by the engine.
     pub(super) subnets: BTreeSet<IpNet>,
-    /// The node's own address on each.
+    /// Gateway address of each subnet.
     pub(super) gateways: BTreeSet<IpAddr>,
-    /// What takes new connections.
+    /// Load balancer backends that accept new connections.
     pub(super) endpoints: BTreeSet<IpAddr>,
-    /// The same, and those of services to which no rule leads.
+    /// Endpoints of all services, including those that no rule forwards to.
     pub(super) serving: BTreeSet<IpAddr>,
-    /// Containers of all nodes, as far as this one knows them.
+    /// Addresses of all known containers, on any node.
     pub(super) containers: BTreeSet<IpAddr>,
-    /// Those of them on this node, each with its id.
+    /// Addresses and IDs of local containers.
     pub(super) own: BTreeSet<(IpAddr, String)>,
-    /// Those of them on other nodes.
+    /// Addresses of containers on other nodes.
     pub(super) elsewhere: BTreeSet<IpAddr>,
-    /// Those of them on nodes that the managers have not heard of.
+    /// Addresses of containers on nodes that have missed their heartbeats.
     pub(super) silent: BTreeSet<IpAddr>,
-    /// As [`SourcePorts::published`](crate::model::masquerade::SourcePorts::published).
+    /// See [`SourcePorts::published`](SourcePorts::published).
     pub(super) published: BTreeSet<(Protocol, u16)>,
-    /// As [`SourcePorts::own`](crate::model::masquerade::SourcePorts::own).
+    /// See [`SourcePorts::own`](SourcePorts::own).
     pub(super) own_ports: BTreeSet<(IpAddr, u16)>,
-    /// Where published UDP ports lead to, from whatever node.
+    /// Mappings from published UDP ports to endpoints on any node.
     pub(super) ways: BTreeSet<Way>,
-    /// The other published ports, each with an endpoint.
+    /// Published TCP and SCTP ports, paired with each of their endpoints.
     pub(super) streams: BTreeSet<(u16, IpAddr)>,
-    /// Of the other nodes.
+    /// Conntrack marks of the overlay peers.
     pub(super) marks: BTreeSet<u32>,
 }
 
-/// From a published port to an endpoint.
+/// A mapping from a published port to an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Way {
-    /// The node's address; none: any.
+    /// Host address, or `None` for all addresses.
     at: Option<IpAddr>,
-    /// The node's port, and the endpoint's.
+    /// Published port and target port.
     ports: (u16, u16),
     to: IpAddr,
 }
 
 impl Way {
-    /// Where it begins, and whether for IPv4.
+    /// Returns the host address, the published port and whether the mapping is IPv4.
     fn front(&self) -> (Option<IpAddr>, u16, bool) {
         (self.at, self.ports.0, self.to.is_ipv4())
     }
@@ -114,7 +114,7 @@ impl Places {
         }
     }
 
-    /// Where flows may lead to that must not any more.
+    /// Returns the scope of flows that may have become stale since `before`.
     pub(super) fn lost_since(&self, before: &Self) -> Look {
         let has_other_ports =
             !self.published.is_subset(&before.published) || self.own_ports != before.own_ports;
@@ -132,20 +132,23 @@ impl Places {
         Look::At(lost.chain(closed).copied().chain(unpublished).collect())
     }
 
-    /// Those of [`Self::streams`] that have gone without their endpoint. One that is to stop ends its connections itself.
+    /// Returns the removed [`Self::streams`] entries whose endpoint is still serving. A stopping
+    /// endpoint closes its own connections.
     pub(super) fn unpublished_since(&self, before: &Self) -> Vec<(u16, IpAddr)> {
         let gone = before.streams.difference(&self.streams);
         gone.filter(|(_, to)| self.serving.contains(to)).copied().collect()
     }
 
-    /// The node's port by which a flow was led; none: by a service's address.
+    /// Returns the published port that a DNAT flow was addressed to, or `None` if it used a service
+    /// VIP.
     pub(super) fn published_port(&self, flow: &Flow) -> Option<u16> {
         let is_of_service = !self.gateways.contains(&flow.asked)
             && self.subnets.iter().any(|one| one.contains(&flow.asked));
         flow.ports.filter(|_| !is_of_service).map(|(port, _)| port)
     }
 
-    /// Addresses whose containers have ended, here or elsewhere. Another may have one already.
+    /// Returns the addresses of containers on any node that have exited since `before`, including
+    /// reassigned addresses.
     pub(super) fn ended_since(&self, before: &Self) -> BTreeSet<IpAddr> {
         let come = self.own.difference(&before.own).map(|(address, _)| address);
         let replaced = come.filter(|address| before.elsewhere.contains(address));
@@ -153,15 +156,16 @@ impl Places {
         own.chain(replaced).chain(before.containers.difference(&self.containers)).copied().collect()
     }
 
-    /// Whether a container's flow has left by another port than it would now. An open connection has had it first, and is
-    /// with one client.
+    /// Returns whether a masqueraded flow has a source port that the current rules would not
+    /// assign. Established connections are exempt: they had the port first and involve only one
+    /// peer.
     pub(super) fn has_wrong_port(&self, flow: &Flow) -> bool {
         let Some((own, left_by)) = flow.left_by else { return false };
         let is_container = |address| self.subnets.iter().any(|subnet| subnet.contains(address));
         if !is_container(&flow.from) || is_container(&flow.to) || !flow.is_udp && flow.is_answered {
             return false;
         }
-        // Its container has ended while no engine was here.
+        // The container exited while the agent was stopped.
         if flow.is_udp
             && !self.containers.contains(&flow.from)
             && !self.gateways.contains(&flow.from)
@@ -177,7 +181,7 @@ impl Places {
         }
     }
 
-    /// Whether it is from a container here to one of another network, by that one's own address.
+    /// Returns whether a local container addresses a container on another network directly.
     pub(super) fn is_between_networks(&self, flow: &Flow) -> bool {
         let network = |address| self.subnets.iter().find(|subnet| subnet.contains(address));
         let is_own =
@@ -187,7 +191,8 @@ impl Places {
             && is_own()
     }
 
-    /// Whether datagrams are led to an endpoint by a port of the node's that does not lead there.
+    /// Returns whether a UDP flow is forwarded to an endpoint that its published port no longer
+    /// maps to.
     pub(super) fn is_astray(&self, flow: &Flow) -> bool {
         let Flow { asked, to, ports: Some(ports), is_udp: true, .. } = *flow else { return false };
         let is_of_service = self.published_port(flow).is_none();
@@ -195,14 +200,15 @@ impl Places {
         self.endpoints.contains(&to) && !is_of_service && !leads(None) && !leads(Some(asked))
     }
 
-    /// Whether datagrams go to the node itself, at one of these addresses, by a port that leads on: they have begun before it did.
+    /// Returns whether a UDP flow to one of the node's addresses bypasses DNAT because it started
+    /// before the port was published.
     pub(super) fn passes_by_its_way(&self, flow: &Flow, own: &BTreeSet<IpAddr>) -> bool {
         let Flow { to, ports: Some((port, _)), is_udp: true, .. } = *flow else { return false };
         let fronts = [None, Some(to)].map(|at| (at, port, to.is_ipv4()));
         own.contains(&to) && self.ways.iter().any(|way| fronts.contains(&way.front()))
     }
 
-    /// Whether a flow that was led to that address stays.
+    /// Returns whether a flow forwarded to `address` is still valid.
     pub(super) fn keep(&self, address: IpAddr, is_udp: bool, is_answered: bool) -> bool {
         if self.endpoints.contains(&address) || self.gateways.contains(&address) {
             return true;
@@ -210,8 +216,8 @@ impl Places {
         if !self.containers.contains(&address) {
             return !self.subnets.iter().any(|subnet| subnet.contains(&address));
         }
-        // A connection that is open ends with its container, or before; one that is asked for is answered
-        // where there is somebody.
+        // Keep established connections until the container exits, and pending ones unless its node
+        // is unresponsive.
         !is_udp && (is_answered || !self.silent.contains(&address))
     }
 }

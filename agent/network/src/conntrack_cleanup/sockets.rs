@@ -1,5 +1,6 @@
-//! The node's own TCP connections: the proxy's, and those of the host's programs. No rule leads them, so to forget
-//! their flows ends none. The messages are those of linux/inet_diag.h (sock_diag(7)).
+//! Aborts TCP connections of the proxy and other host processes through sock_diag(7)
+//! (linux/inet_diag.h). These connections use no DNAT, so deleting their conntrack entries does not
+//! close them.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -19,17 +20,18 @@ const TCP: u8 = 6;
 /// States in which a socket may still send data: `ESTABLISHED`, `SYN_SENT`, `FIN_WAIT1`, `CLOSE_WAIT`, `LAST_ACK`, `CLOSING`.
 const SENDING: u32 = 1 << 1 | 1 << 2 | 1 << 4 | 1 << 8 | 1 << 9 | 1 << 11;
 
-/// `inet_diag_sockid`: both ends, and a number that no later socket has.
+/// `inet_diag_sockid`: both socket addresses and a unique cookie.
 type Id = [u8; 48];
-/// Of that, in an `inet_diag_msg`.
+/// Byte range of the socket ID in `inet_diag_msg`.
 const ID: Range<usize> = 4..52;
-/// Of the other end's address, in that.
+/// Offset of the peer address in the socket ID.
 const PEER: usize = 20;
 
-/// Aborts the connections with these addresses. What has come by them can still be read.
+/// Aborts all TCP connections to `peers`. Data that was already received remains readable.
 ///
 /// # Errors
-/// The kernel can't (`CONFIG_INET_DIAG_DESTROY`).
+///
+/// Returns an error if the kernel lacks `CONFIG_INET_DIAG_DESTROY`.
 pub(super) fn abort(peers: &BTreeSet<IpAddr>) -> io::Result<()> {
     if peers.is_empty() {
         return Ok(());
@@ -55,7 +57,7 @@ fn peer(family: Family, id: &Id) -> Option<IpAddr> {
     })
 }
 
-/// With an `inet_diag_req_v2`.
+/// Builds a netlink message with an `inet_diag_req_v2` payload.
 fn message(kind: u16, flags: u16, family: Family, id: &Id) -> Vec<u8> {
     let body = [&[family.number(), TCP, 0, 0][..], &SENDING.to_ne_bytes(), id].concat();
     request(kind, flags, &body)

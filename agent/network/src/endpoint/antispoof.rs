@@ -1,9 +1,13 @@
-//! What a container may send at all: packets from its own addresses. A filter of traffic control (tc-bpf(8)) on the host's
-//! end of its link drops the rest before any protocol sees it. A firewall comes too late for that: before its rules the kernel
-//! joins fragments with those of whoever has the sender's address, and tells that one of errors in IPv6's options.
+//! Source address anti-spoofing for containers.
 //!
-//! Nor does a firewall keep a container from being the DHCP server of a host that asks on all of its devices: clients read and
-//! write frames themselves. So the host's questions do not get there, and no answer gets back.
+//! A tc-bpf(8) filter on the host end of each veth pair drops packets that do not come from the
+//! container's own addresses. Firewall rules run too late for this: by then the kernel has
+//! reassembled spoofed fragments with those of the address's real owner, and has sent that owner
+//! ICMP errors about invalid IPv6 options.
+//!
+//! The filters also stop a container from acting as a rogue DHCP server for a host that runs a DHCP
+//! client on all interfaces. DHCP clients use packet sockets, which bypass the firewall, so both
+//! the host's broadcasts and the container's replies are dropped here.
 
 mod offload;
 
@@ -30,11 +34,11 @@ use crate::kernel::bpf::{
 };
 use crate::kernel::link;
 
-/// `TC_ACT_OK` and `TC_ACT_SHOT` of linux/pkt_cls.h. The first is 0: what ends before its sender's address passes, and no
-/// protocol takes it.
+/// `TC_ACT_OK` and `TC_ACT_SHOT` from linux/pkt_cls.h. An out-of-bounds load also returns 0, so a
+/// frame truncated before its source address passes, but no protocol accepts such a frame.
 const PASS: u32 = 0;
 const DROP: u32 = 2;
-/// `TC_ACT_UNSPEC`: the next filter decides.
+/// `TC_ACT_UNSPEC`: continue with the next filter.
 const NEXT: i32 = -1;
 /// `TCA_BPF_OPS_LEN` and `TCA_BPF_OPS`.
 const PROGRAM_LENGTH: u16 = 4;
@@ -42,7 +46,7 @@ const PROGRAM: u16 = 5;
 /// `ETH_P_ALL`.
 const ALL_PROTOCOLS: u16 = 3;
 
-/// Places in a frame (RFC 894), and what they may have.
+/// Byte offsets in an Ethernet frame (RFC 894) and the field values to match.
 const ETHER_TYPE: u32 = 12;
 const IPV4: u32 = 0x0800;
 const ARP: u32 = 0x0806;
@@ -59,30 +63,35 @@ const ICMP: u32 = 1;
 const UDP: u32 = 17;
 const DHCP_CLIENT: u32 = 68;
 const ICMPV6: u32 = 58;
-/// ICMP's type and code (RFC 1191).
+/// ICMP type and code of "fragmentation needed" (RFC 1191).
 const FRAGMENTATION_NEEDED: u32 = 0x0304;
 
-/// Hands the kernel an eBPF program of the type `BPF_PROG_TYPE_SCHED_CLS` (bpf(2)), which takes unsafe code.
+/// Callback that loads a `BPF_PROG_TYPE_SCHED_CLS` eBPF program (bpf(2)). The caller supplies it
+/// because loading requires unsafe code.
 pub type LoadClassifier = fn(&[u64]) -> io::Result<OwnedFd>;
 
-/// Makes the filters.
+/// Installer of the anti-spoofing filters.
 pub(crate) struct Antispoof {
-    /// What all devices share; none where the kernel does not take it.
+    /// The checksum offload filter shared by all interfaces, or `None` if the kernel rejected it.
     offload: Option<OwnedFd>,
 }
 
 impl Antispoof {
     pub(crate) fn new(load: LoadClassifier) -> Self {
         let warn = |error: &io::Error| {
-            tracing::warn!(%error, "no eBPF: containers with NET_RAW can reach ports that are not published");
+            tracing::warn!(%error, "cannot load the eBPF filter: containers with NET_RAW can reach ports that are \
+                 not published");
         };
         Self { offload: load(&offload::program()).inspect_err(warn).ok() }
     }
 
-    /// Lets nothing in by a device but what is from these addresses.
+    /// Installs filters that drop all traffic arriving on `device` unless it comes from the given
+    /// addresses.
     ///
     /// # Errors
-    /// The kernel refuses. One that has no such filters is warned of: the firewall's rules still look at senders.
+    ///
+    /// Returns an error if the kernel rejects a filter. Missing tc-bpf support only logs a warning,
+    /// because the firewall still checks source addresses.
     pub(crate) async fn allow_only(
         &self,
         netlink: &Handle,
@@ -97,7 +106,7 @@ impl Antispoof {
                 WARNED.call_once(|| tracing::warn!("{words}"));
                 Ok(())
             }
-            added => added.map_err(NetworkError::netlink(format!("filter what {address} sends"))),
+            added => added.map_err(NetworkError::netlink(format!("install the anti-spoofing filter for {address}"))),
         }
     }
 
@@ -133,11 +142,12 @@ fn classic(program: &[Instruction]) -> Vec<TcFilterBpfOption> {
 fn program(address: Ipv4Addr, second: Option<Ipv6Addr>) -> Vec<Instruction> {
     let of_type =
         |kind, steps: &[bpf::Step]| [&[(LOAD_HALF, ETHER_TYPE), (IS, kind)], steps].concat();
-    // Without options, behind which a port would lie where checksums may be put. That is asked first: what ends before a port passes.
+    // Reject IP options, which could shift a port to an offset that checksum offload can overwrite.
+    // Check this before loading a port, because an out-of-bounds load passes the packet.
     let plain = [(LOAD_BYTE, PAYLOAD), (IS, PLAIN_IPV4)];
     let own =
         [of_type(IPV4, &[(LOAD_WORD, IPV4_SOURCE), (IS, address.into())]), plain.into()].concat();
-    // A protocol, and two bytes of its header.
+    // Match an IP protocol and two bytes of its header.
     let begins = |protocol, at, value| {
         let first = [
             (LOAD_BYTE, IPV4_PROTOCOL),
@@ -150,7 +160,8 @@ fn program(address: Ipv4Addr, second: Option<Ipv6Addr>) -> Vec<Instruction> {
         [&own[..], &first, &header].concat()
     };
     let mut cases = vec![
-        // It is no router. Who is told so takes it for the node's word, and sends all that is for the node in small pieces.
+        // Containers are not routers. The recipient would attribute the ICMP error to the node and
+        // lower its path MTU for all traffic to the node.
         (begins(ICMP, 0, FRAGMENTATION_NEEDED), DROP),
         (begins(UDP, 2, DHCP_CLIENT), DROP),
         (own.clone(), PASS),
@@ -161,7 +172,7 @@ fn program(address: Ipv4Addr, second: Option<Ipv6Addr>) -> Vec<Instruction> {
         let words = octets.as_chunks().0.iter().zip((IPV6_SOURCE..).step_by(4));
         let own = words.flat_map(|(word, at)| [(LOAD_WORD, at), (IS, u32::from_be_bytes(*word))]);
         cases.push((of_type(IPV6, &own.collect::<Vec<_>>()), PASS));
-        // Neighbours are also looked for from the link's own addresses, fe80::/10 (RFC 4861).
+        // Neighbor discovery also uses link-local source addresses, fe80::/10 (RFC 4861).
         let link_local = [(LOAD_HALF, IPV6_SOURCE), (AND, 0xffc0), (IS, 0xfe80)];
         let control = [(LOAD_BYTE, IPV6_NEXT_HEADER), (IS, ICMPV6)];
         cases.push((of_type(IPV6, &[&link_local[..], &control].concat()), PASS));
@@ -169,7 +180,7 @@ fn program(address: Ipv4Addr, second: Option<Ipv6Addr>) -> Vec<Instruction> {
     bpf::first_of(&cases, DROP)
 }
 
-/// The one with the lowest `priority` is asked first.
+/// Attaches a tc-bpf filter to an interface. Filters run in ascending order of `priority`.
 async fn add_filter(
     netlink: &Handle,
     (device, direction): (i32, u16),

@@ -1,18 +1,18 @@
-//! What is kept of a container's interfaces, so that an agent that starts anew can take them away and
-//! others can be added beside them: one line for each, `OUTER INNER NETWORK ADDRESS…`.
+//! State file of a container's interfaces, so that a restarted agent can remove them or add more.
+//! Each line is `OUTER INNER NETWORK ADDRESS…`.
 
 use std::net::IpAddr;
 
-/// One interface.
+/// A recorded container interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Recorded {
     /// Name on the host.
     pub(crate) outer: String,
     /// Name in the container.
     pub(crate) inner: String,
-    /// Id of the network that it leads to.
+    /// ID of the attached network.
     pub(crate) network: String,
-    /// The container's, of both families.
+    /// The container's IPv4 and IPv6 addresses.
     pub(crate) addresses: Vec<IpAddr>,
 }
 
@@ -35,7 +35,7 @@ pub(crate) fn text(interfaces: &[Recorded]) -> String {
     interfaces.iter().map(line).collect()
 }
 
-/// The first of `eth0`, `eth1`, … that none of these has, and nobody has asked for.
+/// Returns the first of `eth0`, `eth1`, … that is neither in use nor explicitly requested.
 pub(crate) fn free_name<'a>(
     taken: impl Iterator<Item = &'a Recorded> + Clone,
     asked: &[&str],
@@ -44,7 +44,7 @@ pub(crate) fn free_name<'a>(
         taken.clone().all(|one| one.inner != *name) && !asked.contains(&name.as_str())
     };
     let mut names = (0..=u16::MAX).map(|number| format!("eth{number}"));
-    // There are never so many.
+    // The range is never exhausted in practice.
     names.find(is_free).unwrap_or_default()
 }
 
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn round_trips_and_finds_free_name() {
         let one = |outer: &str, inner: &str| Recorded {
             outer: outer.to_owned(),
             inner: inner.to_owned(),

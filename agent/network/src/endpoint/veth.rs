@@ -1,5 +1,5 @@
-//! A container's interfaces: pairs of which one end is the container's. The host's end answers for the
-//! whole subnet (ARP), and for the one gateway that all containers share (IPv6, [`ROUTER`]).
+//! Container veth pairs. The host end does proxy ARP for the whole IPv4 subnet and holds the IPv6
+//! gateway address that all containers share ([`ROUTER`]).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -17,41 +17,43 @@ use crate::error::NetworkError;
 use crate::kernel::link::{add_address, add_route, connect_here, exists_already, index};
 use crate::kernel::sysctl;
 
-/// The host's address on the link to each container. IPv6 has no way to answer for a whole subnet.
+/// The host's link-local address on every veth pair. IPv6 cannot proxy neighbor discovery for a
+/// whole subnet.
 const ROUTER: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 
-/// In a container: an interface's routing table is this and its index, and its rule comes before the main table's.
+/// Base number of the per-interface routing tables in a container. Their rules precede the main
+/// table's.
 const FIRST_TABLE: u32 = 1000;
 const RULE_PRIORITY: u32 = 32_000;
 
-/// One interface that a container is to have.
+/// Configuration of one container interface.
 #[derive(Debug, Clone)]
 pub(crate) struct Interface {
-    /// Name inside: `eth0`.
+    /// Name in the container, such as `eth0`.
     pub(crate) inner: String,
     /// Name on the host.
     pub(crate) outer: String,
     pub(crate) address: Ipv4Addr,
     pub(crate) prefix_length: u8,
-    /// Its IPv6 address with the length of its subnet.
+    /// IPv6 address and prefix length.
     pub(crate) second: Option<Ipv6Net>,
-    /// Where everything else goes; on one interface at the most.
+    /// IPv4 default gateway. Set on at most one interface.
     pub(crate) default_via: Option<Ipv4Addr>,
-    /// Everything else of IPv6 goes this way.
+    /// Whether this interface carries the IPv6 default route.
     pub(crate) default_second: bool,
-    /// The largest packets; none: the kernel's default.
+    /// MTU in bytes, or `None` for the kernel's default.
     pub(crate) mtu: Option<u32>,
-    /// Its hardware address.
+    /// MAC address.
     pub(crate) mac: [u8; 6],
-    /// Further addresses, known in the container alone.
+    /// Additional link-local addresses, known only inside the container.
     pub(crate) link_local: Vec<IpAddr>,
-    /// Kernel parameters in which `IFNAME` stands for its name.
+    /// Sysctl names and values. `IFNAME` is replaced with the interface name.
     pub(crate) sysctls: Vec<(String, String)>,
-    /// As [`InterfaceSettings::is_router`](crate::InterfaceSettings::is_router).
+    /// See [`InterfaceSettings::is_router`](crate::InterfaceSettings::is_router).
     pub(crate) is_router: bool,
 }
 
-/// Makes a pair of interfaces, one end in the container, with its routes on the host.
+/// Creates a veth pair with one end in the container, and adds the host routes.
 pub(crate) async fn add_veth(
     handle: &Handle,
     antispoof: &Antispoof,
@@ -68,7 +70,7 @@ pub(crate) async fn add_veth(
         (inner, pair) = (inner.mtu(mtu), pair.mtu(mtu));
     }
     let pair = pair.set_info_data(InfoData::Veth(InfoVeth::Peer(inner.build()))).build();
-    let what = format!("make interface {}", interface.outer);
+    let what = format!("create interface {}", interface.outer);
     handle.link().add(pair).execute().await.map_err(NetworkError::netlink(what))?;
     let device = index(&interface.outer)?;
     let second = interface.second.map(|second| second.addr());
@@ -76,7 +78,8 @@ pub(crate) async fn add_veth(
         antispoof.allow_only(handle, device, interface.address, second).await?;
     }
     sysctl::set_up_veth(&interface.outer)?;
-    // Only now: a container that runs may have brought its own end up at once.
+    // Bring the link up only after filtering is in place. A running container may already have
+    // brought up its end.
     let up = handle.link().set(LinkUnspec::new_with_index(device).up().build()).execute();
     up.await.map_err(NetworkError::netlink(format!("bring {} up", interface.outer)))?;
     lead_to(handle, device, interface.address.into()).await?;
@@ -86,7 +89,7 @@ pub(crate) async fn add_veth(
     lead_to(handle, device, second.into()).await
 }
 
-/// The host's route to a container's address.
+/// Adds the host route to a container address.
 pub(crate) async fn lead_to(
     handle: &Handle,
     device: u32,
@@ -103,12 +106,12 @@ pub(crate) async fn lead_to(
             .output_interface(device)
             .build(),
     };
-    let what = format!("route to {address}");
+    let what = format!("add a route to {address}");
     add_route(handle, route).await.map_err(NetworkError::netlink(what))
 }
 
-/// Sets the container's side up: addresses, and the way out. Works in a thread of its own, which
-/// enters the container's network namespace and ends with it.
+/// Configures addresses and routes inside the container, on a temporary thread that enters its
+/// network namespace.
 pub(crate) async fn set_up_inside(
     netns: OwnedFd,
     interfaces: Vec<Interface>,
@@ -126,7 +129,7 @@ pub(crate) async fn set_up_inside(
                 Err(NetworkError::Io { path: Path::new("/proc/self/ns/net").to_owned(), source })
             }
         };
-        // The caller gave up: there is nobody to tell.
+        // The caller may have been canceled.
         let _ = done.send(result);
     };
     std::thread::Builder::new()
@@ -134,7 +137,7 @@ pub(crate) async fn set_up_inside(
         .spawn(work)
         .map_err(NetworkError::io(Path::new("netns thread")))?;
     outcome.await.unwrap_or_else(|_| {
-        let source = std::io::Error::other("the thread ended early");
+        let source = std::io::Error::other("the thread exited unexpectedly");
         Err(NetworkError::Io { path: Path::new("netns thread").to_owned(), source })
     })
 }
@@ -159,7 +162,7 @@ async fn configure(interfaces: &[Interface]) -> Result<(), NetworkError> {
         for (name, value) in &interface.sysctls {
             sysctl::set_in_network(name, &interface.inner, value)?;
         }
-        // Not with its creation: a veth can't be up before it knows its peer.
+        // A veth cannot be brought up at creation, before it is linked to its peer.
         let up = LinkUnspec::new_with_index(device).up().build();
         let what = format!("bring {} up", interface.inner);
         handle.link().set(up).execute().await.map_err(NetworkError::netlink(what))?;
@@ -168,31 +171,32 @@ async fn configure(interfaces: &[Interface]) -> Result<(), NetworkError> {
                 .gateway(gateway)
                 .output_interface(device)
                 .build();
-            let what = format!("default route by {gateway}");
+            let what = format!("add a default route via {gateway}");
             add_route(&handle, route).await.map_err(NetworkError::netlink(what))?;
         }
         let Some(second) = interface.second else { continue };
-        // Alone on its link: its neighbours are behind the router.
+        // Use a /128 address, because other containers are reached through the router.
         add_address(&handle, device, IpNet::from(IpAddr::V6(second.addr()))).await?;
         let subnet = by_router(device, Some(second.trunc()));
         let default = interface.default_second.then(|| by_router(device, None));
         for route in [Some(subnet), default].into_iter().flatten() {
-            let what = format!("routes of IPv6 on {}", interface.inner);
+            let what = format!("add IPv6 routes on {}", interface.inner);
             add_route(&handle, route.build()).await.map_err(NetworkError::netlink(what))?;
         }
     }
     answer_by_the_way_out(&handle, interfaces).await
 }
 
-/// Published ports lead to a container's address on the network with its way out, also for a client on another of its
-/// networks. The answers leave by the interface that has that address: no other link takes them.
+/// Adds source-based routes for replies from the default network's address. Published ports forward
+/// to that address even for clients on the container's other networks, whose interfaces would drop
+/// the replies as spoofed.
 async fn answer_by_the_way_out(
     handle: &Handle,
     interfaces: &[Interface],
 ) -> Result<(), NetworkError> {
     let way_out = interfaces.iter().find_map(|one| Some((one, one.default_via?)));
     let Some((own, gateway)) = way_out else { return Ok(()) };
-    let what = || NetworkError::netlink(format!("route the answers of {}", own.inner));
+    let what = || NetworkError::netlink(format!("add reply routes for {}", own.inner));
     let device = index(&own.inner)?;
     let table = FIRST_TABLE + device;
     let rule =
@@ -218,7 +222,7 @@ async fn answer_by_the_way_out(
     Ok(())
 }
 
-/// To there, or to everywhere.
+/// Builds an IPv6 route to `to` through [`ROUTER`], or a default route if `to` is `None`.
 fn by_router(device: u32, to: Option<Ipv6Net>) -> RouteMessageBuilder<Ipv6Addr> {
     let mut route =
         RouteMessageBuilder::<Ipv6Addr>::new().gateway(ROUTER).output_interface(device).onlink();

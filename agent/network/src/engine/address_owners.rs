@@ -1,4 +1,5 @@
-//! Which of the node's containers have which addresses. One that ends while no engine is there leaves its flows, and no state tells.
+//! Persists the owner of each local container address, to detect stale flows of containers that
+//! exited while the agent was stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -7,12 +8,12 @@ use std::path::PathBuf;
 use super::persisted_state::Kept;
 use crate::model::desired::Desired;
 
-/// Containers' ids by their addresses.
+/// Container IDs by address.
 type Held = BTreeMap<IpAddr, String>;
 
 pub(super) struct Holders {
     kept: Kept<Held>,
-    /// What an engine before this one had, and this one has not been told of.
+    /// Addresses from the previous run that have not yet appeared in a desired state.
     left: Held,
 }
 
@@ -22,7 +23,7 @@ impl Holders {
         Self { left: kept.get().clone(), kept }
     }
 
-    /// Notes who has what now. Returns the addresses that have another holder than under the engine before this one.
+    /// Records the current owners. Returns the addresses whose owner differs from the previous run.
     pub(super) fn follow(&mut self, desired: &Desired) -> BTreeSet<IpAddr> {
         let (mut now, mut taken_over) = (Held::new(), BTreeSet::new());
         for (container, _, address) in desired.own_addresses() {

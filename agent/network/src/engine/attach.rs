@@ -1,4 +1,4 @@
-//! Containers' interfaces: how they come and go. What was made is kept on disk, for the next engine.
+//! Creates and deletes container interfaces, and records them on disk for recovery after a restart.
 
 use std::cmp::Reverse;
 use std::fs;
@@ -16,40 +16,43 @@ use crate::kernel::link;
 use crate::model::desired::Network;
 use crate::model::name;
 
-/// For a network that has just left the node with its last container, and comes back for the next.
+/// How long to wait for a network's rules. The network may have just been removed with its last
+/// container and be about to be added again.
 const RETURN: Duration = Duration::from_secs(10);
 
-/// An interface for a container.
+/// A request to attach a container to a network.
 #[derive(Debug, Clone)]
 pub struct AttachRequest {
-    /// On this network.
+    /// Network to attach to.
     pub network: Network,
-    /// With this address.
+    /// IPv4 address of the container.
     pub address: Ipv4Addr,
-    /// The largest packets; none: the kernel's default.
+    /// MTU in bytes, or `None` for the kernel's default.
     pub mtu: Option<u32>,
-    /// What else somebody wants of it.
+    /// Additional interface settings.
     pub settings: InterfaceSettings,
 }
 
-/// What is usual of an interface unless somebody wants something else.
+/// Optional settings for a container interface.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct InterfaceSettings {
-    /// Its hardware address; none: made of the address.
+    /// MAC address. By default it is derived from the IP address.
     pub mac: Option<[u8; 6]>,
-    /// Its name in the container; none: the first of `eth0` and so on that is free.
+    /// Interface name in the container. Defaults to the first unused `ethN`.
     pub name: Option<String>,
-    /// The network with the highest has the default route, of equals the first.
+    /// Priority for providing the default route. The highest wins, and the first request wins a
+    /// tie.
     pub gateway_priority: i32,
-    /// Further addresses, which nobody else knows of.
+    /// Additional link-local addresses, which the cluster does not track.
     pub link_local: Vec<IpAddr>,
-    /// Kernel parameters and their values; `IFNAME` stands for its name.
+    /// Sysctl names and values. `IFNAME` is replaced with the interface name.
     pub sysctls: Vec<(String, String)>,
-    /// It may send from all addresses that the host routes to it, and tell of packets that are too large.
+    /// Whether the container may send from any address that the host routes to it, and send ICMP
+    /// "fragmentation needed" errors.
     pub is_router: bool,
 }
 
-/// The place of the network that everything else goes by.
+/// Returns the index of the request that provides the default route, among those matching `fits`.
 fn way_out(requests: &[AttachRequest], fits: impl Fn(&AttachRequest) -> bool) -> Option<usize> {
     let fit = requests.iter().enumerate();
     let fit = fit.filter(|(_, request)| !request.network.internal && fits(request));
@@ -57,22 +60,25 @@ fn way_out(requests: &[AttachRequest], fits: impl Fn(&AttachRequest) -> bool) ->
         .map(|(place, _)| place)
 }
 
-/// How a container's interfaces change.
+/// Planned changes to a container's interfaces.
 struct Plan {
     gone: Vec<Recorded>,
     kept: Vec<Recorded>,
     new: Vec<Recorded>,
-    /// All that there are to be.
+    /// All interfaces that the container will have.
     interfaces: Vec<Interface>,
 }
 
 impl Engine {
-    /// Gives a container these interfaces and no others: `eth0` and so on in the order of the
-    /// requests, and the default route by the first network of the highest priority that has a way out. What it has already
-    /// stays as it is.
+    /// Reconciles a container's interfaces with `requests`, leaving matching ones unchanged.
+    ///
+    /// Interfaces are named `eth0`, `eth1` and so on, in request order. The first non-internal
+    /// network with the highest gateway priority provides the default route.
     ///
     /// # Errors
-    /// The kernel refuses, or the rules are gone or lack a network, and stay so; the container has none of the new interfaces then.
+    ///
+    /// Returns an error if the kernel rejects a change, or if firewall rules for a network remain
+    /// missing. All new interfaces are removed in that case.
     pub async fn attach(
         &self,
         container: &str,
@@ -97,10 +103,10 @@ impl Engine {
         };
         let plan = self.plan(container, &before, requests);
         let all = [plan.gone.as_slice(), plan.kept.as_slice(), plan.new.as_slice()].concat();
-        // Before they are there: an agent that starts anew finds what this one has made.
+        // Record the interfaces before creating them, so that a restarted agent can find them.
         fs::write(&path, interface_state::text(&all)).map_err(NetworkError::io(&path))?;
         let attached = self.attach_all(namespace, &plan).await;
-        // One that has gone meanwhile has not found the new interfaces.
+        // A concurrent network removal would have missed the new interfaces.
         let attached = attached.and(self.require_networks(requests, Duration::ZERO).await);
         match &attached {
             Ok(()) => {
@@ -109,7 +115,7 @@ impl Engine {
             }
             Err(_) if before.is_empty() => {
                 if let Err(error) = self.detach(container).await {
-                    tracing::warn!(container.id = container, %error, "left over from a failed attach");
+                    tracing::warn!(container.id = container, %error, "cannot clean up after a failed network attach");
                 }
                 self.settle(container).await;
             }
@@ -124,7 +130,8 @@ impl Engine {
         attached
     }
 
-    /// Without rules about its subnet a container would reach everything, and be reached.
+    /// Waits until every requested network has firewall rules. Without them the container would not
+    /// be isolated.
     async fn require_networks(
         &self,
         requests: &[AttachRequest],
@@ -202,12 +209,15 @@ impl Engine {
         self.shared.config.state_dir.join("containers").join(container)
     }
 
-    /// Takes a container's interfaces away; fine when it has none. The kernel takes tens of
-    /// milliseconds to let go of a device, which happens after the return. They carry nothing by then: a socket of the container's
-    /// may live on in another, and begin flows that the next holder of its address would get.
+    /// Removes a container's interfaces, if it has any.
+    ///
+    /// Deletion takes tens of milliseconds and finishes in the background. The interfaces are set
+    /// down before this returns: a socket passed to another container could otherwise start flows
+    /// that the address's next owner would inherit.
     ///
     /// # Errors
-    /// The record of them can't be read.
+    ///
+    /// Returns an error if the interface state file cannot be read.
     pub async fn detach(&self, container: &str) -> Result<(), NetworkError> {
         let path = self.record(container);
         let record = match fs::read_to_string(&path) {
@@ -218,7 +228,7 @@ impl Engine {
         let interfaces = interface_state::parse(&record);
         for device in &interfaces {
             if let Err(error) = link::take_down(&self.shared.netlink, &device.outer).await {
-                tracing::warn!(container.id = container, %error, "an interface is up until it is gone");
+                tracing::warn!(container.id = container, %error, "cannot set the interface down before deleting it");
             }
         }
         self.shared.flows.detached(interfaces.iter().flat_map(|one| &one.addresses));
@@ -232,21 +242,21 @@ impl Engine {
         let work = tokio::spawn(async move {
             for device in interfaces {
                 if let Err(error) = link::delete(&netlink, &device.outer).await {
-                    tracing::warn!(container.id = id, %error, "an interface stays");
+                    tracing::warn!(container.id = id, %error, "cannot delete the container's interface");
                     return;
                 }
             }
-            // Only now: an agent that starts anew finds what this one did not get to.
+            // Remove the file last, so that a restarted agent can finish the cleanup.
             if let Err(error) = fs::remove_file(&path) {
-                tracing::warn!(container.id = id, %error, "a record of interfaces stays");
+                tracing::warn!(container.id = id, %error, "cannot remove the interface state file");
             }
         });
         detaching.insert(container.to_owned(), work);
         Ok(())
     }
 
-    /// Takes all containers off networks that go. No rule would be about such an interface any more, and it would be on
-    /// the next network that has its addresses.
+    /// Detaches all containers from networks that are being removed. A leftover interface would be
+    /// unfiltered and would become part of the next network that uses the subnet.
     pub(super) async fn detach_from(&self, networks: &[&str]) -> Result<(), NetworkError> {
         if networks.is_empty() {
             return Ok(());
@@ -257,18 +267,19 @@ impl Engine {
         Ok(())
     }
 
-    /// Takes a container off all networks but those whose ids are `wanted`, from outside: nothing in it can stand in the way.
-    /// They are gone when this returns.
+    /// Synchronously detaches a container from every network whose ID `wanted` rejects. Works from
+    /// the host side, so the container cannot interfere.
     ///
     /// # Errors
-    /// The kernel refuses, or the record of them can't be written.
+    ///
+    /// Returns an error if an interface cannot be deleted or the state file cannot be written.
     pub async fn keep_interfaces(
         &self,
         container: &str,
         wanted: impl Fn(&str) -> bool,
     ) -> Result<(), NetworkError> {
         let path = self.record(container);
-        // It may be detached meanwhile.
+        // The container may have been detached concurrently.
         let all = interface_state::parse(&fs::read_to_string(&path).unwrap_or_default());
         let (kept, gone): (Vec<_>, Vec<_>) = all.into_iter().partition(|one| wanted(&one.network));
         if gone.is_empty() {
@@ -284,19 +295,20 @@ impl Engine {
         Ok(())
     }
 
-    /// Waits until interfaces of an earlier run, whose names are the same, are gone.
+    /// Waits for a pending deletion of the container's interfaces, whose names will be reused.
     async fn settle(&self, container: &str) {
         let work = self.shared.detaching.lock().await.remove(container);
         if let Some(work) = work {
-            // What went wrong in it is logged there.
+            // The task logs its own errors.
             let _ = work.await;
         }
     }
 
-    /// The containers that were attached and not detached, by whichever engine.
+    /// Returns the IDs of all attached containers, including those from previous runs.
     ///
     /// # Errors
-    /// The state folder can't be read.
+    ///
+    /// Returns an error if the state directory cannot be read.
     pub fn containers(&self) -> Result<Vec<String>, NetworkError> {
         let dir = self.shared.config.state_dir.join("containers");
         let read = fs::read_dir(&dir).map_err(NetworkError::io(&dir))?;

@@ -1,6 +1,9 @@
-//! Who fills the kernel's table of connections. It is one for all of a host, and without room in it nobody gets a new
-//! connection. Nobody is bounded while there is room. When it runs short, those who have the most get no new ones until
-//! there is room again, and lose some where it is all but full.
+//! Protects the conntrack table from exhaustion by individual containers.
+//!
+//! The table is shared by the whole host, and all new connections fail once it is full. No limits
+//! apply while there is spare capacity. Under pressure, the containers with the most entries cannot
+//! open new connections until usage drops. If the table is nearly full, some of their entries are
+//! evicted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,21 +14,21 @@ use tokio::time::{Instant, sleep};
 
 use crate::engine::Engine;
 
-/// Between two looks at how full it is.
+/// Interval between checks of conntrack table usage.
 const LOOK: Duration = Duration::from_millis(250);
-/// Finding out who has how many takes no more of the time than one part in as many.
+/// Ratio of the pause after counting entries per container to the time that counting took.
 const REST: u32 = 20;
-/// Nobody is bounded who has less than one part in as many of the table.
+/// Containers that use at most the table size divided by this value are never limited.
 const LEAST: usize = 64;
 
-/// How full the table is.
+/// Usage and capacity of the conntrack table, in entries.
 struct Table {
     used: usize,
     size: usize,
 }
 
 impl Table {
-    /// None where nothing is tracked.
+    /// Reads the current usage. Returns `None` if conntrack is not loaded.
     fn look() -> Option<Self> {
         let read = |name: &str| {
             let text = fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_{name}"));
@@ -35,14 +38,14 @@ impl Table {
     }
 }
 
-/// Never ends.
+/// Monitors conntrack usage and limits the heaviest users. Never returns.
 pub(crate) async fn run(engine: Engine) {
     let mut is_short = false;
     let mut next_count = Instant::now();
     loop {
         sleep(LOOK).await;
         let Some(Table { used, size }) = Table::look() else { continue };
-        // Not on and off for a few connections.
+        // Hysteresis: start limiting at 75% usage and stop at 50%.
         let was_short = is_short;
         is_short = used > size / 4 * if was_short { 2 } else { 3 };
         if !is_short {
@@ -64,20 +67,20 @@ pub(crate) async fn run(engine: Engine) {
                     %container,
                     count,
                     size,
-                    "it has most of the connections that this host can keep in mind, and gets no new ones until \
-                     others have room; if it needs them, raise net.netfilter.nf_conntrack_max"
+                    "conntrack table is nearly full; blocking new connections for this \
+                     container, which is among its heaviest users, until usage drops; to allow \
+                     more, raise net.netfilter.nf_conntrack_max"
                 );
             }
         }
-        // It has gone on filling while they were counted.
+        // The table may have grown during counting.
         let used = Table::look().map_or(used, |table| table.used);
         engine.relieve(used.saturating_sub(size / 8 * 7)).await;
         next_count = Instant::now() + begin.elapsed() * REST;
     }
 }
 
-/// Those who have more than the level up to which all together, each with what it has or as many as that, fill half
-/// of the table.
+/// Returns the addresses that exceed their max-min fair share of half the table.
 fn crowding(holders: &BTreeMap<IpAddr, usize>, size: usize) -> BTreeSet<IpAddr> {
     let mut counts: Vec<usize> = holders.values().copied().collect();
     counts.sort_unstable();
@@ -99,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn those_who_have_the_most_are_bounded_and_no_honest_crowd() {
+    fn limits_only_heaviest_users() {
         let of = |counts: &[usize]| -> Vec<usize> {
             let address = |place: usize| IpAddr::from([10, 0, 0, u8::try_from(place).unwrap()]);
             let counts = counts.iter().enumerate();
@@ -109,7 +112,7 @@ mod tests {
         };
         assert_eq!(of(&[5000, 10, 300]), [5000]);
         assert_eq!(of(&[2500, 10, 2400, 300]), [2500, 2400]);
-        assert_eq!(of(&[99; 60]), [0; 0], "each has little");
+        assert_eq!(of(&[99; 60]), [0; 0], "light users must not be limited");
         assert_eq!(of(&[]), [0; 0]);
     }
 }

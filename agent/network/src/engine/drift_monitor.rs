@@ -1,13 +1,13 @@
-//! Looks after what is the engine's on the host: what somebody else has taken away is made anew.
+//! Periodically repairs external changes to the engine's rules and routes.
 
 use std::time::Duration;
 
 use crate::engine::Engine;
 
-/// Between two looks.
+/// Interval between repair passes.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Never ends.
+/// Runs the repair loop. Never returns.
 pub(crate) async fn run(engine: Engine) {
     let mut ticks = tokio::time::interval(LOOK);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

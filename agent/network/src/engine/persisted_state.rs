@@ -1,4 +1,4 @@
-//! What an engine knows and the next one needs, in a file.
+//! Engine state stored in a JSON file so that it survives agent restarts.
 
 use std::fs;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ pub(super) struct Kept<T> {
 }
 
 impl<T: Default + PartialEq + Serialize + DeserializeOwned> Kept<T> {
-    /// The default where there is none.
+    /// Loads the value from `file`, or uses the default if the file is missing or invalid.
     pub(super) fn open(file: PathBuf) -> Self {
         let value = serde_json::from_slice(&fs::read(&file).unwrap_or_default());
         Self { file, value: value.unwrap_or_default() }
@@ -23,14 +23,14 @@ impl<T: Default + PartialEq + Serialize + DeserializeOwned> Kept<T> {
         &self.value
     }
 
-    /// It counts for this engine also where the file can't be written.
+    /// Sets and saves the value. The in-memory value changes even if saving fails.
     pub(super) fn set(&mut self, value: T) {
         if value == self.value {
             return;
         }
         let text = serde_json::to_vec(&value).map_err(std::io::Error::from);
         if let Err(error) = text.and_then(|text| atomic::replace_unsynced(&self.file, text)) {
-            tracing::warn!(%error, file = %self.file.display(), "an agent that starts anew won't find it");
+            tracing::warn!(%error, file = %self.file.display(), "cannot save network state; it will be lost if the agent restarts");
         }
         self.value = value;
     }

@@ -1,6 +1,8 @@
-//! Published ports that somebody else has on this node. A program that was there first keeps its port, for clients
-//! from everywhere; the node's owner knows of it, and the service that is published there says so. Who comes later, or
-//! listens on loopback alone, takes nothing from clients elsewhere: any login could do that while an agent starts anew.
+//! Conflicts between published ports and other processes on the node.
+//!
+//! A process that bound the port first keeps it for all clients, and the conflict is reported on
+//! the service. A process that binds it later, or only on loopback, gets no remote traffic.
+//! Otherwise any local user could hijack a port during an agent restart.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,20 +17,20 @@ use crate::kernel::port_owner;
 use crate::model::desired::{Desired, OwnPort, Protocol};
 use crate::model::firewall::{Front, View};
 
-/// A published port that does not lead to its service, or not for everybody.
+/// A published port that is unavailable to some or all clients because it is already in use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TakenPort {
-    /// The port.
+    /// Port number.
     pub port: u16,
-    /// Its protocol.
+    /// Transport protocol.
     pub protocol: Protocol,
-    /// Who has it, as far as that is known.
+    /// Description of the process or container that uses the port, if known.
     pub holder: Option<String>,
-    /// Only for programs on the node itself.
+    /// Whether the conflict affects only clients on the node itself.
     pub loopback: bool,
 }
 
-/// Ports that the rules lead somewhere; kept in a file, as rules outlive their engine.
+/// Ports that the firewall rules forward. Persisted because the rules outlive the agent.
 pub(super) struct Led {
     file: PathBuf,
     ports: BTreeSet<OwnPort>,
@@ -54,7 +56,8 @@ impl Led {
             return;
         }
         if let Err(error) = fs::write(&self.file, text(&ports)) {
-            tracing::warn!(%error, "an agent that starts anew may leave published ports to other programs");
+            tracing::warn!(%error, "cannot save the list of published ports; other processes may take them over if \
+                 the agent restarts");
         }
         self.ports = ports;
     }
@@ -80,13 +83,14 @@ fn parse(text: &str) -> BTreeSet<OwnPort> {
 }
 
 impl Engine {
-    /// What others have of the ports that are published here.
+    /// Subscribes to the list of port conflicts on this node.
     #[must_use]
     pub fn taken_ports(&self) -> watch::Receiver<Vec<TakenPort>> {
         self.shared.taken.subscribe()
     }
 
-    /// Tells what could not be opened; returns the ports that the rules are to leave to whoever has them.
+    /// Publishes the port conflicts in `errors`. Returns the ports that the firewall must not
+    /// forward because another process owns them.
     pub(super) fn tell_taken(
         &self,
         desired: &Desired,
@@ -101,7 +105,7 @@ impl Engine {
             };
             let (port, protocol) = (*port, *protocol);
             let at = address.filter(|address: &IpAddr| !address.is_unspecified());
-            // Another container's: the rules lead there, and keep others out.
+            // If another container has the port, the rules must keep forwarding to that container.
             let is_own = own.iter().any(|(its, number, _)| (*its, *number) == (protocol, port));
             let loopback = !is_own
                 && (led.ports.contains(&(protocol, port, at))
@@ -123,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn ports_round_trip_through_text() {
         let at = Some(IpAddr::from([192, 0, 2, 1]));
         let ports = BTreeSet::from([(Protocol::Tcp, 80, None), (Protocol::Udp, 53, at)]);
         assert_eq!(parse(&text(&ports)), ports);

@@ -1,7 +1,9 @@
-//! Which hosts of other nodes this one can reach. The managers say which nodes they have not heard of; but an agent
-//! that is stopped stops no traffic, and without a quorum nobody says anything. So each node asks the others' hosts
-//! itself. New connections go to none that is gone, and those that are open there are over: who has one is to be told,
-//! not to wait until TCP gives up, which takes a quarter of an hour (RFC 1122, section 4.2.3.5).
+//! Probes the reachability of peer hosts.
+//!
+//! Heartbeats are not enough: traffic keeps flowing when only an agent stops, and managers report
+//! nothing without a quorum. Each node therefore probes its peers directly. Unreachable hosts get
+//! no new connections, and existing ones are reset rather than left to TCP's 15-minute timeout (RFC
+//! 1122, section 4.2.3.5).
 
 mod offload;
 pub(crate) mod path_mtu;
@@ -21,21 +23,22 @@ use crate::engine::Engine;
 use crate::model::desired::Peer;
 use ping::Echo;
 
-/// Between two looks.
+/// Interval between probe rounds.
 const LOOK: Duration = Duration::from_secs(1);
-/// So often a host is asked in one look, with that pause.
+/// ICMP echo settings for one probe round.
 const ECHO: Echo = Echo { size: 64, times: 3, pause: Duration::from_millis(150) };
-/// For those that answer no echo, because somebody forbids it.
+/// Timeout of the fallback TCP probe, for hosts that block ICMP.
 const CONNECT: Duration = Duration::from_millis(300);
-/// One that was there is not given up for a hiccup of the network.
+/// Consecutive failed rounds before a previously reachable host counts as unreachable.
 const LOOKS: u32 = 3;
 
-/// What is known of a node's host.
+/// Probe history of a peer host.
 #[derive(Debug, Default, Clone, Copy)]
 struct Known {
     is_silent: bool,
     has_answered: bool,
-    /// Since the managers have lost it: then it is only its agent that is away.
+    /// Whether the host has responded since its heartbeat status changed. If so, only its agent is
+    /// down.
     has_answered_since: bool,
     missed: u32,
 }
@@ -56,12 +59,12 @@ impl Known {
         if self.is_silent && !self.has_answered_since {
             return self.missed > 0;
         }
-        // One that the managers hear of may have a firewall that lets nobody ask.
+        // A host that sends heartbeats but has never responded may just be filtering probes.
         self.has_answered && self.missed >= LOOKS
     }
 }
 
-/// Follows the other nodes. Never ends.
+/// Probes all peers and reports the unreachable ones to the engine. Never returns.
 pub(crate) async fn run(engine: Engine, mut peers: watch::Receiver<BTreeMap<Ipv4Addr, Peer>>) {
     let mut known: BTreeMap<Ipv4Addr, Known> = BTreeMap::new();
     let mut gone = BTreeSet::new();
@@ -77,12 +80,12 @@ pub(crate) async fn run(engine: Engine, mut peers: watch::Receiver<BTreeMap<Ipv4
         let missing: BTreeSet<Ipv4Addr> = missing.collect();
         if missing != gone {
             let (lost, back) = (&missing - &gone, &gone - &missing);
-            tracing::info!(?lost, ?back, "hosts of other nodes that do not answer, or do again");
+            tracing::info!(?lost, ?back, "reachability of peer hosts changed");
             engine.lose(missing.clone()).await;
             gone = missing;
         }
         if known.is_empty() {
-            // The engine has the other end, and is here.
+            // The sender stays alive because this task holds the engine.
             let _ = peers.changed().await;
         } else {
             let _ = timeout(LOOK, peers.changed()).await;
@@ -90,11 +93,12 @@ pub(crate) async fn run(engine: Engine, mut peers: watch::Receiver<BTreeMap<Ipv4
     }
 }
 
-/// Those whose host answers an echo or, where that is forbidden, a connection to its agent's port, be it by a refusal.
+/// Returns the peers that respond to an ICMP echo request, or that accept or refuse a TCP
+/// connection to the agent port.
 async fn there(peers: &BTreeMap<Ipv4Addr, Peer>) -> BTreeSet<Ipv4Addr> {
     let unmarked = peers.keys().map(|node| (*node, 0)).collect();
     let mut there = ECHO.ask(&unmarked).await.unwrap_or_else(|error| {
-        tracing::debug!(%error, "nobody can be sent an echo request");
+        tracing::debug!(%error, "cannot send ICMP echo requests");
         BTreeSet::new()
     });
     let others = peers.iter().filter(|(node, _)| !there.contains(node));
@@ -124,20 +128,20 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_goes_with_its_agent_is_given_up_before_one_that_was_there_without() {
+    fn detects_failure_faster_when_heartbeats_also_stop() {
         let mut host = Known::default();
         host.hear(true);
-        assert_eq!(after(&mut host, &[false]), [true], "it went with its agent");
+        assert_eq!(after(&mut host, &[false]), [true], "both heartbeats and probes have stopped");
         assert_eq!(after(&mut host, &[true, false, false, false]), [false, false, false, true]);
     }
 
     #[test]
-    fn what_a_node_sees_itself_counts_while_nobody_tells() {
+    fn detects_failure_without_managers() {
         let mut host = Known::default();
-        assert_eq!(after(&mut host, &[false; 4]), [false; 4], "it may never answer");
+        assert_eq!(after(&mut host, &[false; 4]), [false; 4], "the host may filter all probes");
         assert_eq!(after(&mut host, &[true, false, false]), [false; 3]);
         host.hear(true);
-        assert!(host.is_gone(), "the managers miss it too");
+        assert!(host.is_gone(), "heartbeats have also stopped");
         host.hear(false);
         assert_eq!(after(&mut host, &[false, true]), [true, false]);
     }

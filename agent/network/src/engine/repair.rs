@@ -1,5 +1,5 @@
-//! What somebody else has changed or taken away of the engine's is made anew: firewalls are restarted and flush all
-//! rules, and network managers forget what they have not made themselves.
+//! Repairs external changes to the engine's rules and routes. Firewall restarts flush all rules,
+//! and network managers delete routes that they did not create.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,13 +16,14 @@ use crate::error::NetworkError;
 use crate::kernel::link;
 use crate::model::desired::{Desired, Network};
 
-/// Looking at routes takes no more of the time than one part in as many: a host may have very many of them.
+/// Ratio of the pause after a route check to the check's duration. Limits the cost on hosts with
+/// many routes.
 const REST: u32 = 100;
-/// It is looked again after this at the latest: on a busy host a look takes long, whatever it finds.
+/// Maximum pause between route checks, which can be slow merely because the host is busy.
 const LONGEST_REST: Duration = Duration::from_secs(20);
 
 impl Engine {
-    /// Looks once.
+    /// Runs one repair pass over ports, routes and firewall rules.
     pub(crate) async fn guard(&self) {
         self.try_ports(|next| next <= Instant::now()).await;
         let mut applied = self.shared.applied.lock().await;
@@ -33,19 +34,20 @@ impl Engine {
             applied.next_look = Some(Instant::now() + rest);
         }
         if let Err(error) = self.keep_rules(&mut applied).await {
-            tracing::error!(%error, "the rules were changed and stay so");
+            tracing::error!(%error, "cannot restore externally modified firewall rules");
         }
         let families = applied.families.clone();
         if let Some(coexist) = self.shared.coexist.as_ref().filter(|_| !families.is_empty()) {
-            // Changes don't wait while it looks; only the end of the last network does, so that what that
-            // takes away stays away.
+            // Do not block updates during the check. Only removal of the last network waits for it,
+            // so that the check cannot re-add removed rules.
             let mut coexist = coexist.lock().await;
             drop(applied);
             coexist.look(&families).await;
         }
     }
 
-    /// Fails while the rules are known to be gone: a container would reach everything.
+    /// Fails if the firewall rules are known to be missing and cannot be restored, because
+    /// containers would not be isolated.
     pub(super) async fn require_rules(&self) -> Result<(), NetworkError> {
         match self.shared.are_rules_lost.load(Ordering::Relaxed) {
             true => self.keep_rules(&mut *self.shared.applied.lock().await).await,
@@ -57,20 +59,20 @@ impl Engine {
         let restored = applied.firewall.restore().await;
         self.shared.are_rules_lost.store(restored.is_err(), Ordering::Relaxed);
         if restored? {
-            tracing::warn!("somebody had changed the rules; they are made anew");
+            tracing::warn!("restored firewall rules that were modified externally");
             self.shared.flows.look_at_all();
         }
         Ok(())
     }
 
-    /// Ports that somebody else had are tried again, if their next try is one of now.
+    /// Retries ports that were in use, if `is_now` accepts the scheduled retry time.
     pub(super) async fn try_ports(&self, is_now: impl FnOnce(Instant) -> bool) {
         let applied = self.shared.applied.lock().await;
         if applied.next_try.is_some_and(is_now)
             && let Some(desired) = applied.desired.clone()
             && let Err(error) = self.bring_about(applied, desired).await
         {
-            tracing::error!(%error, "ports that were taken can't be tried again");
+            tracing::error!(%error, "cannot retry published ports that were in use");
         }
     }
 
@@ -83,10 +85,10 @@ impl Engine {
                 tracing::info!("containers on other nodes can be reached again");
             }
             Ok(true) => {
-                tracing::warn!("somebody had taken away ways to other nodes; they are made anew");
+                tracing::warn!("restored routes to other nodes that were removed externally");
             }
             Err(_) if was_told => {}
-            Err(error) => tracing::error!(%error, "the ways to other nodes are gone"),
+            Err(error) => tracing::error!(%error, "cannot restore routes to other nodes"),
         }
         let Some(desired) = applied.desired.clone().filter(|one| !one.networks.is_empty()) else {
             return;
@@ -94,13 +96,13 @@ impl Engine {
         match self.keep_containers(&desired).await {
             Ok(false) => {}
             Ok(true) => {
-                tracing::warn!("somebody had taken away ways to containers; they are made anew")
+                tracing::warn!("restored routes to containers that were removed externally")
             }
-            Err(error) => tracing::error!(%error, "ways to containers are gone"),
+            Err(error) => tracing::error!(%error, "cannot restore routes to containers"),
         }
     }
 
-    /// Whether there was something to do.
+    /// Restores missing gateway addresses and container routes. Returns whether any were missing.
     async fn keep_containers(&self, desired: &Desired) -> Result<bool, NetworkError> {
         let mut lacked = self.ensure_gateways(&desired.networks).await?;
         let Shared { netlink, names, .. } = &*self.shared;
@@ -113,7 +115,7 @@ impl Engine {
         }
         let mut ways = Vec::new();
         for container in &desired.containers {
-            // One that is not attached yet, or not any more, has none.
+            // Containers that are not currently attached have no state file.
             let Ok(record) = fs::read_to_string(self.record(&container.id)) else { continue };
             let interfaces = interface_state::parse(&record);
             for place in &container.attachments {
@@ -134,8 +136,8 @@ impl Engine {
     }
 }
 
-/// Ways to containers that are not there. While the kernel takes the devices of one apart that has gone, another may
-/// have its address already: the way there is to stay, and not to lead back.
+/// Returns the routes whose address is not routed to any of its interfaces. An address can be
+/// reassigned while the old interface is still being deleted, and its route must not be moved back.
 fn missing(ways: &[(IpAddr, u32)], there: &BTreeSet<(IpNet, u32)>) -> Vec<(IpAddr, u32)> {
     let is_there =
         |(address, device): &&(IpAddr, u32)| there.contains(&(IpNet::from(*address), *device));
@@ -148,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_that_somebody_has_taken_over_stays_with_it() {
+    fn keeps_route_of_reassigned_address() {
         let [one, other] = [[10, 0, 0, 2], [10, 0, 0, 3]].map(IpAddr::from);
         let (gone, next, last) = (7, 8, 9);
         let ways = [(one, gone), (one, next), (other, last)];

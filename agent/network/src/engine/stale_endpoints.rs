@@ -1,5 +1,6 @@
-//! What silent nodes have not heard of. Their rules and proxies go on leading published ports to the endpoints that they knew,
-//! whose addresses may be another service's by now.
+//! Tracks stale endpoints that unresponsive nodes may still use. Such nodes keep forwarding
+//! published ports to the addresses they last knew, which may since have been reassigned to another
+//! service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -9,17 +10,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::desired::{Desired, PortMode};
 
-/// So long before it is known to be silent a node may have heard its last.
+/// Maximum time between a node's last update and its being marked unresponsive.
 const UNNOTICED: Duration = Duration::from_secs(60);
 
-/// A time in which a service's published ports led to an address.
+/// A period during which a service's published ports forwarded to an address.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Term {
     address: Ipv4Addr,
-    /// Its full name.
+    /// Full service name.
     service: String,
     since: SystemTime,
-    /// None: they still do.
+    /// End of the period, or `None` if the endpoint is still active.
     until: Option<SystemTime>,
 }
 
@@ -30,16 +31,16 @@ impl Term {
     }
 }
 
-/// Of the past, as much as a node may still go by.
+/// Past and current endpoints that some node may still be using.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct History {
     terms: Vec<Term>,
-    /// Since when.
+    /// Time at which each unresponsive node was first seen as such.
     silent: BTreeMap<Ipv4Addr, SystemTime>,
 }
 
 impl History {
-    /// With a state that has come `now`.
+    /// Returns the history updated with a desired state received at `now`.
     pub(super) fn followed_by(&self, desired: &Desired, now: SystemTime) -> Self {
         let Some(overlay) = &desired.overlay else { return self.clone() };
         let silent = overlay.peers.iter().filter(|(_, peer)| peer.is_silent);
@@ -57,7 +58,8 @@ impl History {
         Self { terms, silent }
     }
 
-    /// Silent nodes, each with an address here that it may take for another service's.
+    /// Returns pairs of an unresponsive node and a local address that it may still associate with
+    /// another service.
     pub(super) fn unheard(&self, desired: &Desired) -> BTreeSet<(Ipv4Addr, IpAddr)> {
         let mut unheard = BTreeSet::new();
         let over: Vec<&Term> = self.terms.iter().filter(|term| term.until.is_some()).collect();
@@ -72,7 +74,7 @@ impl History {
     }
 }
 
-/// Where ports lead that are open on all nodes, with the services' names.
+/// Returns the backend addresses of all ingress ports, with their service names.
 fn endpoints(desired: &Desired) -> BTreeSet<(Ipv4Addr, String)> {
     let mut all = BTreeSet::new();
     for service in &desired.services {
@@ -93,7 +95,8 @@ mod tests {
 
     const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
 
-    /// A task of that service has the address; `web` alone is published.
+    /// Returns a state in which a task of `service` has the test address. Only `web` publishes a
+    /// port.
     fn state(service: &str, is_silent: bool) -> Desired {
         let network = Network {
             id: "net".into(),
@@ -136,10 +139,10 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_node_is_kept_from_an_address_only_where_it_may_mean_another_service() {
+    fn blocks_unresponsive_node_only_from_reassigned_addresses() {
         for (steps, is_kept) in [
             (&[(0, "web", false), (10, "web", true), (9000, "db", true)][..], true),
-            // Before its silence was noticed.
+            // The address is reassigned before the node is marked unresponsive.
             (&[(0, "web", false), (10, "db", false), (13, "db", true), (9000, "db", true)], true),
             (&[(0, "web", false), (10, "db", false), (100, "db", true)], false),
             (&[(0, "web", true), (10, "db", true), (20, "web", true)], false),

@@ -1,13 +1,16 @@
-//! Beside other firewalls. In nftables an accept ends one chain alone and a drop ends everything, so what
-//! the engine's table lets pass can still be dropped by somebody else's chain at the same hook. Docker and
-//! ufw make such a host: the FORWARD chain of iptables drops what no rule is about.
+//! Coexistence with other firewalls on the host.
 //!
-//! iptables has chains that many programs share, and so the engine has a rule there too, where it is
-//! needed: at the end of what the host has written, before the policy or a last rule that refuses all the
-//! rest. What the host refuses by a rule stays refused. It lets pass what comes from or goes to the
-//! engine's own devices; its table decides about that.
+//! In nftables, accept ends only the current chain while drop is final, so another chain on the
+//! same hook can drop traffic that the engine's table accepts. Docker and ufw cause this by setting
+//! the iptables FORWARD policy to DROP.
 //!
-//! A table of nftables is its owner's. Where one refuses what is forwarded, its owner is told what it lacks.
+//! The built-in iptables chains are shared, so the engine adds a jump to them when needed: after
+//! the host's rules, and before the policy or a catch-all reject rule. The host's specific reject
+//! rules still apply. The added rules accept traffic on the engine's interfaces and leave filtering
+//! to the engine's table.
+//!
+//! Foreign nftables tables are never modified. If one blocks container traffic, a warning lists the
+//! rules to add.
 
 mod foreign_nft;
 mod host_iptables;
@@ -27,22 +30,22 @@ use crate::model::name::Names;
 use foreign_nft::BaseChain;
 use host_iptables::Addition;
 
-/// Looking takes no more of the time than one part in as many.
+/// Ratio of the pause after a check to the check's duration. Limits the time spent checking.
 const REST: u32 = 20;
 const FAMILIES: [Family; 2] = [Family::V4, Family::V6];
 
-/// The engine's part in what other firewalls let pass.
+/// Keeps other firewalls on the host from blocking container traffic.
 pub(crate) struct Coexist {
     names: Names,
     additions: Vec<Addition>,
-    /// The host's number of changes to nftables when all was in place.
+    /// The nftables ruleset generation at the last check that needed no changes.
     seen: Option<u32>,
     next_look: Option<Instant>,
-    /// What is in the way, as it was told.
+    /// Warnings that have already been logged.
     told: BTreeSet<String>,
 }
 
-/// The interface of the kernel's by which a host has rules of iptables.
+/// The kernel backend that holds the host's iptables rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Interface {
     Nftables,
@@ -60,8 +63,8 @@ impl Coexist {
         }
     }
 
-    /// Looks at the other firewalls for networks of these families, and adds to them what is needed.
-    /// While nobody changes any rules it costs a system call and two short files.
+    /// Checks the host's other firewalls for the given address families and adds missing accept
+    /// rules. If no rules have changed, this costs one system call and two small file reads.
     pub(crate) async fn look(&mut self, families: &[Family]) {
         let begin = Instant::now();
         let now = nft::generation().ok();
@@ -74,12 +77,12 @@ impl Coexist {
             tracing::warn!("{words}");
         }
         self.told = in_the_way;
-        // The next look shows what came of a change.
+        // After a change, force the next check to verify the result.
         self.seen = now.filter(|_| !has_changed);
         self.next_look = Some(Instant::now() + begin.elapsed().min(Duration::from_secs(1)) * REST);
     }
 
-    /// Takes away what an engine has added.
+    /// Removes the engine's rules from the host's iptables chains.
     pub(crate) async fn clear(&mut self) {
         (self.seen, self.next_look) = (None, None);
         self.told.clear();
@@ -89,7 +92,8 @@ impl Coexist {
         }
     }
 
-    /// Whether something was added or taken away, and what is in the way still.
+    /// Reconciles the accept rules for the `wanted` families. Returns whether any rule changed, and
+    /// warnings about firewalls that may still block traffic.
     async fn follow(&self, wanted: &[Family]) -> (bool, BTreeSet<String>) {
         let (mut has_changed, mut in_the_way) = (false, BTreeSet::new());
         let chains = match nft::list_chains().await {
@@ -103,7 +107,7 @@ impl Coexist {
             match self.add_to(interface, family, wanted.contains(&family)).await {
                 Ok(changed) => has_changed |= changed,
                 Err(error) => {
-                    let words = "rules of iptables may refuse what containers send and are sent";
+                    let words = "iptables rules may block container traffic";
                     in_the_way.insert(format!("{words}: {error}"));
                 }
             }
@@ -134,12 +138,12 @@ impl Coexist {
             return Ok(false);
         }
         run(restore, &["--noflush", iptables::WAIT], &change).await?;
-        tracing::info!(?family, "the engine's rules among those of iptables have changed");
+        tracing::info!(?family, "updated the accept rules in the host's iptables chains");
         Ok(true)
     }
 }
 
-/// Where there are rules of iptables.
+/// Returns the backends and address families for which the host has an iptables filter table.
 fn shared_by(chains: &[BaseChain]) -> Vec<(Interface, Family)> {
     let is_there = |family| chains.iter().any(|chain| chain.is_of_iptables(family));
     let nftables = FAMILIES.into_iter().filter(|family| is_there(*family));
@@ -148,7 +152,8 @@ fn shared_by(chains: &[BaseChain]) -> Vec<(Interface, Family)> {
     nftables.chain(legacy.map(|family| (Interface::Legacy, family))).collect()
 }
 
-/// Asking the program would make the table, where there is none.
+/// Returns whether a legacy filter table exists. Reads /proc because running iptables would create
+/// the table.
 fn has_legacy(family: Family) -> bool {
     let file = match family {
         Family::V4 => "/proc/thread-self/net/ip_tables_names",
@@ -160,7 +165,8 @@ fn has_legacy(family: Family) -> bool {
 
 type Program = [&'static str; 2];
 
-/// What reads and what writes, each by its full name and by that of a host with one interface alone.
+/// Returns the save and restore binaries, each as a backend-specific name and a generic fallback
+/// name.
 fn programs(interface: Interface, family: Family) -> [Program; 2] {
     match (interface, family) {
         (Interface::Nftables, Family::V4) => {

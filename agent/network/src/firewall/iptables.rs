@@ -1,21 +1,20 @@
-//! The second driver of the firewall, for hosts without `nft`: the same rules by `iptables-restore` and
-//! `ip6tables-restore`, whichever kernel interface those are made for.
+//! Fallback firewall backend for hosts without `nft`. Applies equivalent rules with
+//! `iptables-restore` and `ip6tables-restore`, in either their legacy or their nft variant.
 //!
-//! All rules are in chains of the engine's own, whose names begin with the instance's; of the built-in
-//! chains it changes nothing but one jump in each, which it puts first. A change is one process a family
-//! of addresses, and inside it each table is replaced at once; only the chains that differ are written.
+//! All rules live in chains prefixed with the instance name. The only change to a built-in chain is
+//! one jump at its top. An update runs one process per address family and rewrites only the chains
+//! that differ.
 //!
-//! What iptables can't do as nftables does:
-//! - Tables are atomic each by itself and not together. What isolates goes first.
-//! - There are no maps. A new connection is compared with the addresses of its network's services one
-//!   by one, or with the published ports; packets between nodes with the nodes, others with the networks.
-//! - There is no hash of an address. Sticky services go by its lowest bits: in a cluster with both kinds
-//!   of firewalls, a client can have one endpoint by nodes with this one, and another by the rest.
-//! - An accept is final for its whole table: a host that forbids forwarding (as Docker makes it) has
-//!   to let the containers' packets pass. Rules of the host's own in `filter`'s FORWARD don't see them;
-//!   those in `raw` and `mangle` do. A host that forbids INPUT still lets containers ask for names.
-//! - Nobody tells when rules change. The look for it reads them all, and so rests the longer, the more
-//!   there are.
+//! Differences from the nftables backend:
+//! - Updates are atomic per table, not across tables. Isolation rules are applied first.
+//! - There are no maps, so VIPs, published ports, nodes and networks are matched linearly.
+//! - There is no address hash. Sticky services use the low bits of the client address, so nodes
+//!   with different backends can choose different endpoints for the same client.
+//! - ACCEPT is final for the whole table. Container traffic bypasses the host's rules and policy in
+//!   the `filter` FORWARD chain, but not those in `raw` and `mangle`. Container DNS queries
+//!   likewise bypass the host's INPUT rules.
+//! - There are no change notifications. Drift detection reads all rules, so it runs less often as
+//!   the ruleset grows.
 
 mod bytecode;
 mod chains;
@@ -39,26 +38,30 @@ pub(crate) use command::{WAIT, run};
 use rules::Rules;
 use save_parser::Listing;
 
-/// Looking takes no more of the time than one part in as many.
+/// Ratio of the pause after a drift check to the check's duration.
 const REST: u32 = 20;
 
-/// The chains of one engine.
+/// The iptables firewall backend.
 pub(crate) struct Iptables {
     names: Names,
     chains: Chains,
     has_ipv6: bool,
-    /// None until this engine has put its first state in force: chains may be there from before.
+    /// The applied rules. `None` until the first apply, although chains from a previous run may
+    /// exist.
     rules: Option<Vec<Rules>>,
-    /// Somebody may have changed them since.
+    /// Whether the kernel's rules may differ from `rules`.
     is_unsure: bool,
-    /// What they looked like when nobody had.
+    /// Listings of the unmodified rules, for drift detection.
     seal: Option<Vec<Listing>>,
     next_look: Option<Instant>,
 }
 
 impl Iptables {
+    /// Checks that iptables works and detects IPv6 support.
+    ///
     /// # Errors
-    /// A program is missing, or the kernel has no such tables.
+    ///
+    /// Returns an error if a binary is missing or the kernel lacks the required tables.
     pub(crate) async fn open(names: Names) -> Result<Self, NetworkError> {
         command::check().await?;
         let has_ipv6 = command::save(Family::V6).await.is_ok();
@@ -74,13 +77,17 @@ impl Iptables {
         })
     }
 
-    /// Whether there was a program for it, and its tables, when this began.
+    /// Returns whether ip6tables was usable at startup.
     pub(crate) fn has_ipv6(&self) -> bool {
         self.has_ipv6
     }
 
+    /// Applies the rules for `views`.
+    ///
     /// # Errors
-    /// The kernel refuses. Tables that are replaced by then are put back by [`Self::restore`].
+    ///
+    /// Returns an error if the kernel rejects the rules. [`Self::restore`] reverts any tables that
+    /// were already replaced.
     pub(crate) async fn apply(&mut self, views: &[View]) -> Result<(), NetworkError> {
         let wanted = |view| Rules::new(&self.chains, &self.names, view);
         let wanted: Vec<Rules> =
@@ -88,7 +95,7 @@ impl Iptables {
         if self.rules.as_ref() == Some(&wanted) && !self.is_unsure {
             return Ok(());
         }
-        // What the tables look like from now on is not known, whatever comes of it.
+        // The baseline is invalid whether or not the update succeeds.
         self.seal = None;
         let done = self.put_in_force(&wanted).await;
         self.is_unsure = done.is_err();
@@ -105,8 +112,8 @@ impl Iptables {
                 let change = restore_script::from_known(&self.chains, &before, &now);
                 match command::restore(family, &change).await {
                     Ok(()) => continue,
-                    // Somebody has changed them: they are made anew.
-                    Err(error) => tracing::info!(%error, "the rules are not as they were left"),
+                    // The rules were modified externally. Fall back to a full rewrite.
+                    Err(error) => tracing::info!(%error, "incremental iptables update failed; rewriting all rules"),
                 }
             }
             self.make_anew(&now).await?;
@@ -114,12 +121,12 @@ impl Iptables {
         Ok(())
     }
 
-    /// Whatever there is of them.
+    /// Replaces all of the engine's rules for one address family, whatever their current state.
     async fn make_anew(&self, wanted: &Rules) -> Result<(), NetworkError> {
         let found = match command::save(wanted.family).await {
-            // Without IPv6 in the kernel, or the program for it, there is none of that.
+            // Without IPv6 support or ip6tables, there are no IPv6 rules to remove.
             Err(error) if wanted.family == Family::V6 && wanted.is_empty() => {
-                tracing::debug!(%error, "no rules of IPv6 to take away");
+                tracing::debug!(%error, "no IPv6 rules to remove");
                 return Ok(());
             }
             found => Listing::read(&self.chains, &found?),
@@ -128,16 +135,23 @@ impl Iptables {
         command::restore(wanted.family, &change).await
     }
 
+    /// Removes all of the engine's rules.
+    ///
     /// # Errors
-    /// The kernel refuses. The other family's rules are gone all the same.
+    ///
+    /// Returns an error if the kernel rejects the change. Both address families are always
+    /// attempted.
     pub(crate) async fn clear(&mut self) -> Result<(), NetworkError> {
         (self.rules, self.seal, self.is_unsure) = (None, None, false);
         let six = self.make_anew(&Rules::none(Family::V6)).await;
         self.make_anew(&Rules::none(Family::V4)).await.and(six)
     }
 
+    /// Reapplies the rules if they were modified externally, and returns whether they were.
+    ///
     /// # Errors
-    /// They can't be looked at, or are changed and stay so.
+    ///
+    /// Returns an error if the rules cannot be listed or restored.
     pub(crate) async fn restore(&mut self) -> Result<bool, NetworkError> {
         let Some(rules) = &self.rules else { return Ok(false) };
         let begin = Instant::now();
@@ -169,7 +183,7 @@ impl Iptables {
     }
 }
 
-/// Those of a family; none of one that has none.
+/// Returns the rules for `family`, which may be empty.
 fn of(all: &[Rules], family: Family) -> Rules {
     let found = all.iter().find(|rules| rules.family == family);
     found.cloned().unwrap_or_else(|| Rules::none(family))

@@ -1,5 +1,5 @@
-//! Puts rules in force: one transaction a call, all or nothing. Whole tables go through the program
-//! `nft`, single elements of a set straight to the kernel.
+//! The nftables backend. Each call is one atomic transaction. Tables are loaded with the `nft`
+//! binary, and individual set elements are updated directly over netlink.
 
 mod drift;
 mod driver;
@@ -15,32 +15,32 @@ pub(crate) use driver::Nft;
 pub(crate) use generation::generation;
 use set_elements::{Connection, Set};
 
-/// Whether the program is there and can talk to the kernel.
+/// Checks that `nft` is installed and that the kernel supports nftables.
 async fn check() -> Result<(), NetworkError> {
     run(&["list", "tables"], "").await.map(drop)
 }
 
-/// Puts a script in force.
+/// Applies an nft script.
 async fn apply(script: &str) -> Result<(), NetworkError> {
     run(&["-f", "-"], script).await.map(drop)
 }
 
-/// What is in a table, without counters; none when there is no such table.
+/// Lists a table without counters. Returns `None` if it does not exist.
 async fn list(family: Family, table: &str) -> Option<String> {
     run(&["-s", "list", "table", &family.words("FAMILY"), table], "").await.ok()
 }
 
-/// The chains of all tables, without their rules.
+/// Lists the chains of all tables, without their rules.
 pub(crate) async fn list_chains() -> Result<String, NetworkError> {
     run(&["list", "chains"], "").await
 }
 
-/// What is in a table of somebody's; none when it is gone.
+/// Lists a foreign table. Returns `None` if it no longer exists.
 pub(crate) async fn list_table(family: &str, table: &str) -> Option<String> {
     run(&["list", "table", family, table], "").await.ok()
 }
 
-/// Takes tables away; fine when they are not there.
+/// Deletes the table in each address family, if it exists.
 async fn delete_tables(table: &str, families: &[Family]) -> Result<(), NetworkError> {
     let script: String = families
         .iter()

@@ -1,4 +1,5 @@
-//! The kernel's table of connections. The messages are those of linux/netfilter/nfnetlink_conntrack.h.
+//! Netlink client for the conntrack table. Messages are defined in
+//! linux/netfilter/nfnetlink_conntrack.h.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -27,36 +28,39 @@ const CTA_FILTER_ORIG_FLAGS: u16 = 1;
 const CTA_FILTER_REPLY_FLAGS: u16 = 2;
 const CTA_FILTER_FLAG_IP_SRC: u32 = 1;
 
-/// A connection, or a flow of datagrams.
+/// A conntrack entry: a connection or a flow of datagrams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Flow {
-    /// Who has begun it.
+    /// Address of the initiator.
     pub(crate) from: IpAddr,
-    /// Where it was led to: from there the answers come.
+    /// Destination address after DNAT, which is the source of replies.
     pub(crate) to: IpAddr,
     pub(crate) is_udp: bool,
     pub(crate) is_answered: bool,
-    /// By a service's address or a published port.
+    /// Whether DNAT was applied, for a service VIP or a published port.
     pub(crate) is_led: bool,
-    /// The port that its sender has asked for, and the one that answers.
+    /// Destination port before and after DNAT.
     pub(crate) ports: Option<(u16, u16)>,
-    /// The address that he has asked for.
+    /// Destination address before DNAT.
     pub(crate) asked: IpAddr,
-    /// Its sender's port and the node's, where it has left under the node's address.
+    /// Source port before and after SNAT, if the flow is masqueraded.
     pub(crate) left_by: Option<(u16, u16)>,
-    /// It has come by another node, from an address that means something else here, or nothing.
+    /// Whether another node forwarded the flow. Its source address is then not meaningful on this
+    /// node.
     pub(crate) is_foreign: bool,
-    /// That of the node by which its replies go back, or somebody else's; mostly 0.
+    /// Conntrack mark. Identifies the node that replies are routed through, unless other software
+    /// set it. Usually 0.
     pub(crate) mark: u32,
 }
 
-/// What the kernel knows a flow by. For one that was led somewhere that is its way back: its client may begin the next from
-/// the same port before this one is forgotten, and that is led elsewhere.
+/// The tuple that identifies a flow to the kernel. DNAT flows use the reply tuple: before the entry
+/// is deleted, the client may reuse its port for a new flow to another backend, which must not be
+/// deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Name(ConntrackAttribute);
 
-/// Flows that the kernel picks out itself, which costs a hundredth of reading them all. Not by IPv6 addresses:
-/// of those many kernels give all flows but the ones that are asked for (`ctnetlink_filter_match_tuple`).
+/// A kernel-side dump filter, about 100 times cheaper than a full dump. IPv4 only, because many
+/// kernels invert the match for IPv6 addresses (`ctnetlink_filter_match_tuple`).
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Which {
     From(Ipv4Addr),
@@ -66,18 +70,22 @@ pub(crate) enum Which {
 pub(crate) struct Conntrack(Socket);
 
 impl Conntrack {
+    /// Opens a blocking netlink socket for conntrack.
+    ///
     /// # Errors
-    /// There is no such table.
+    ///
+    /// Returns an error if netfilter's netlink interface is unavailable.
     pub(crate) fn open() -> io::Result<Self> {
         let socket = netfilter_socket()?;
         socket.set_non_blocking(false)?;
         Ok(Self(socket))
     }
 
-    /// Shows each flow of the family, or some of them, with what names it for [`Self::forget`].
+    /// Calls `look` with each matching flow of the address family and its key for [`Self::forget`].
     ///
     /// # Errors
-    /// The kernel does not tell.
+    ///
+    /// Returns an error if the netlink dump fails.
     pub(crate) fn each(
         &self,
         family: Family,
@@ -93,10 +101,11 @@ impl Conntrack {
         })
     }
 
-    /// Its next packet is as the first of one.
+    /// Deletes a conntrack entry, so that the flow's next packet starts a new flow.
     ///
     /// # Errors
-    /// The kernel refuses.
+    ///
+    /// Returns an error if the kernel rejects the request.
     pub(crate) fn forget(&self, family: Family, key: &Name) -> io::Result<()> {
         let message = ConntrackMessage::Delete(vec![key.0.clone()]);
         delete_entry(&self.0, &netfilter_request(family.number(), 0, NLM_F_ACK, message))
@@ -207,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_read_to_its_end_and_may_be_broken() {
+    fn parses_dump_and_tolerates_malformed_input() {
         let entry = ConntrackMessage::New(vec![
             CtaTupleOrig(tuple(CLIENT)),
             CtaTupleReply(tuple([10, 0, 0, 5])),
@@ -238,12 +247,12 @@ mod tests {
         assert_eq!(found, [(flow, name.clone()), (flow, name)]);
     }
 
-    /// In a network of this test's thread alone.
+    /// Runs in a network namespace private to the test thread.
     #[test]
-    fn the_kernel_picks_out_what_leads_to_one_address() {
+    fn kernel_filters_flows_by_destination() {
         let is_root = rustix::process::geteuid().is_root();
         if !is_root {
-            assert!(std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(), "it lacks root");
+            assert!(std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(), "this test requires root");
             return;
         }
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
@@ -252,7 +261,7 @@ mod tests {
         assert!(Command::new("sh").args(["-c", rules]).status().unwrap().success());
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
         for (last, port) in [(2, 1000), (3, 1000), (3, 1001), (4, 1000)] {
-            // Nobody listens, and says so.
+            // The port is closed, so the send may fail.
             let _ = socket.send_to(&[], (Ipv4Addr::new(127, 0, 0, last), port));
         }
         let conntrack = Conntrack::open().unwrap();
@@ -270,7 +279,8 @@ mod tests {
         found.iter().for_each(|(_, name)| conntrack.forget(Family::V4, name).unwrap());
         assert!(to(Some(three)).is_empty());
 
-        // A client's next flow from the same port is led elsewhere, while the first is about to be forgotten.
+        // The client reuses its port for a flow to another backend just before the first flow is
+        // deleted.
         let lead = |last: u8| {
             let rules = format!(
                 "table ip n; delete table ip n; table ip n {{ chain c {{ type nat hook output priority 0; \

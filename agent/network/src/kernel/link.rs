@@ -1,4 +1,4 @@
-//! Interfaces, addresses and routes, over netlink.
+//! Netlink helpers for interfaces, addresses and routes.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -21,14 +21,15 @@ use rtnetlink::{Handle, LinkBridge, LinkUnspec, RouteMessageBuilder};
 use crate::error::NetworkError;
 use crate::kernel::rtnl;
 
-/// Netlink to this process's own network namespace.
+/// Opens an rtnetlink connection in the process's network namespace.
 pub(crate) fn connect() -> Result<Handle, NetworkError> {
     let (connection, handle) = open()?;
     rtnl::drive(connection).map_err(NetworkError::io(Path::new("netlink")))?;
     Ok(handle)
 }
 
-/// Netlink to the calling thread's, which has a runtime of its own.
+/// Opens an rtnetlink connection in the calling thread's network namespace, driven by that thread's
+/// runtime.
 pub(crate) fn connect_here() -> Result<Handle, NetworkError> {
     let (connection, handle) = open()?;
     tokio::spawn(connection);
@@ -38,12 +39,13 @@ pub(crate) fn connect_here() -> Result<Handle, NetworkError> {
 fn open() -> Result<(impl Future<Output = ()> + Send, Handle), NetworkError> {
     let failed = || NetworkError::io(Path::new("netlink"));
     let (mut connection, handle, _) = rtnetlink::new_connection().map_err(failed())?;
-    // To the kernel alone: who has `NET_ADMIN` in the namespace could send to it too.
+    // Accept messages only from the kernel. A process with `NET_ADMIN` in the namespace could
+    // otherwise spoof responses.
     connection.socket_mut().socket_mut().connect(&SocketAddr::new(0, 0)).map_err(failed())?;
     Ok((connection, handle))
 }
 
-/// The index of a device that is there.
+/// Returns the index of an existing interface.
 pub(crate) fn index(device: &str) -> Result<u32, NetworkError> {
     if_nametoindex(device).map_err(|error| NetworkError::Io {
         path: Path::new("/sys/class/net").join(device),
@@ -58,11 +60,11 @@ pub(crate) async fn set_up(handle: &Handle, index: u32, device: &str) -> Result<
     handle.link().set(up).execute().await.map_err(NetworkError::netlink(what))
 }
 
-/// Waits until a device that has just got its carrier sends: it drops everything until the kernel's link watch has come
-/// to it. From Linux 6.8 on, the question itself sees to that. Gives up without an error, since a container may take its
-/// end of a link down.
+/// Waits until an interface that just gained carrier is operational. It drops all packets until the
+/// kernel's linkwatch has run, which the query itself triggers since Linux 6.8. A timeout is not an
+/// error, because a container may set its end of the veth pair down.
 pub(crate) async fn await_operational(handle: &Handle, device: &str) -> Result<(), NetworkError> {
-    /// The link watch lets up to a second pass.
+    /// Linkwatch can be delayed by up to one second.
     const PATIENCE: Duration = Duration::from_secs(2);
     let begin = Instant::now();
     while begin.elapsed() < PATIENCE {
@@ -75,15 +77,15 @@ pub(crate) async fn await_operational(handle: &Handle, device: &str) -> Result<(
 }
 
 async fn attributes(handle: &Handle, device: &str) -> Result<Vec<LinkAttribute>, NetworkError> {
-    let what = NetworkError::netlink(format!("look at device {device}"));
+    let what = NetworkError::netlink(format!("inspect device {device}"));
     let mut found = handle.link().get().match_name(device.to_owned()).execute();
     Ok(found.try_next().await.map_err(what)?.map(|message| message.attributes).unwrap_or_default())
 }
 
-/// The largest packets of the device that has an address; as Ethernet has it where none has.
+/// Returns the MTU of the interface that has `address`, or the Ethernet default if there is none.
 pub(crate) async fn mtu_of(handle: &Handle, address: Ipv4Addr) -> Result<u32, NetworkError> {
     const ETHERNET: u32 = 1500;
-    // Loopback has larger ones than anything behind it.
+    // The loopback MTU exceeds that of any physical network.
     const JUMBO: u32 = 9000;
     let Some(device) = device_of(address)? else { return Ok(ETHERNET) };
     let mtu =
@@ -94,8 +96,8 @@ pub(crate) async fn mtu_of(handle: &Handle, address: Ipv4Addr) -> Result<u32, Ne
     Ok(mtu.unwrap_or(ETHERNET).min(JUMBO))
 }
 
-/// Those of the addresses at which no other host can be, and which the kernel takes for no route's gateway: groups of
-/// hosts, this host's own addresses, and the broadcast addresses of its networks.
+/// Returns the addresses that cannot belong to another host and are invalid as route gateways:
+/// multicast, broadcast, loopback, 0.0.0.0/8 and local addresses.
 pub(crate) fn nowhere(
     addresses: impl IntoIterator<Item = Ipv4Addr>,
 ) -> Result<BTreeSet<Ipv4Addr>, NetworkError> {
@@ -114,7 +116,7 @@ pub(crate) fn nowhere(
     Ok(addresses.into_iter().filter(is_nobodys).collect())
 }
 
-/// The host's addresses, but for those of its loopback.
+/// Returns the host's non-loopback addresses.
 pub(crate) fn own_addresses() -> Result<BTreeSet<IpAddr>, NetworkError> {
     let all = rtnl::call(|| getifaddrs().map(Vec::from_iter)).map_err(unknown)?;
     let ip = |known: SockaddrStorage| {
@@ -125,10 +127,10 @@ pub(crate) fn own_addresses() -> Result<BTreeSet<IpAddr>, NetworkError> {
 }
 
 fn unknown(error: nix::errno::Errno) -> NetworkError {
-    NetworkError::Io { path: Path::new("the host's addresses").to_owned(), source: error.into() }
+    NetworkError::Io { path: Path::new("host address list").to_owned(), source: error.into() }
 }
 
-/// The device that has an address.
+/// Returns the name of the interface that has `address`.
 pub(crate) fn device_of(address: Ipv4Addr) -> Result<Option<String>, NetworkError> {
     let all = rtnl::call(|| getifaddrs().map(Vec::from_iter)).map_err(unknown)?;
     let mut own = all.into_iter().filter(|one| {
@@ -145,31 +147,32 @@ pub(crate) fn errno(error: &rtnetlink::Error) -> Option<i32> {
     }
 }
 
-/// What was to be made is there.
+/// Returns whether the error is `EEXIST`.
 pub(crate) fn exists_already(error: &rtnetlink::Error) -> bool {
     errno(error) == Some(nix::errno::Errno::EEXIST as i32)
 }
 
-/// What was to go is not there; nor is it where the kernel has nothing of its kind.
+/// Returns whether the error means that the object does not exist or that the kernel does not
+/// support its type.
 pub(crate) fn is_missing(error: &rtnetlink::Error) -> bool {
     use nix::errno::Errno;
     let none = [Errno::ESRCH, Errno::ENOENT, Errno::EAFNOSUPPORT, Errno::EOPNOTSUPP];
     errno(error).is_some_and(|number| none.iter().any(|one| *one as i32 == number))
 }
 
-/// Makes the device for the gateway addresses, unless it is there: a bridge that nothing is plugged
-/// into, which every kernel with containers has (a dummy device not).
+/// Creates the anchor interface, which holds the gateway addresses, if it is missing. It is a
+/// bridge without ports, because not every kernel supports dummy interfaces.
 pub(crate) async fn ensure_anchor(handle: &Handle, device: &str) -> Result<u32, NetworkError> {
     if let Ok(index) = index(device) {
         return Ok(index);
     }
-    let what = format!("make device {device}");
+    let what = format!("create device {device}");
     let message = LinkBridge::new(device).up().build();
     handle.link().add(message).execute().await.map_err(NetworkError::netlink(what))?;
     index(device)
 }
 
-/// The addresses that a device has, but for those of its link alone.
+/// Returns an interface's addresses, excluding IPv6 link-local ones.
 pub(crate) async fn addresses(handle: &Handle, index: u32) -> Result<Vec<IpNet>, NetworkError> {
     use rtnetlink::packet_route::address::AddressAttribute;
     let mut found = Vec::new();
@@ -193,17 +196,17 @@ pub(crate) async fn addresses(handle: &Handle, index: u32) -> Result<Vec<IpNet>,
     Ok(found)
 }
 
-/// Gives a device an address. One of IPv6 is not asked for on its link first (RFC 4862, section
-/// 5.4): it was given once, and can be used at once.
+/// Adds an address to an interface. Allocated addresses are unique, so IPv6 duplicate address
+/// detection (RFC 4862, section 5.4) is skipped and they are usable immediately.
 pub(crate) async fn add_address(
     handle: &Handle,
     index: u32,
     address: IpNet,
 ) -> Result<(), NetworkError> {
-    let what = format!("give address {address}");
+    let what = format!("add address {address}");
     let mut add = handle.address().add(index, address.addr(), address.prefix_len());
     if address.addr().is_loopback() {
-        // It is never what a packet is sent from.
+        // Host scope keeps it from being selected as a source address.
         add.message_mut().header.scope = AddressScope::Host;
     }
     if address.addr().is_ipv6() {
@@ -212,13 +215,13 @@ pub(crate) async fn add_address(
     add.replace().execute().await.map_err(NetworkError::netlink(what))
 }
 
-/// Takes an address from a device.
+/// Removes an address from an interface.
 pub(crate) async fn remove_address(
     handle: &Handle,
     index: u32,
     address: IpNet,
 ) -> Result<(), NetworkError> {
-    let what = || NetworkError::netlink(format!("take address {address}"));
+    let what = || NetworkError::netlink(format!("remove address {address}"));
     let mut list = handle
         .address()
         .get()
@@ -231,7 +234,7 @@ pub(crate) async fn remove_address(
     Ok(())
 }
 
-/// A route, in place of one that there may be.
+/// Adds or replaces a route.
 pub(crate) async fn add_route(
     handle: &Handle,
     route: RouteMessage,
@@ -239,13 +242,13 @@ pub(crate) async fn add_route(
     handle.route().add(route).replace().execute().await
 }
 
-/// A subnet's route on a device with an address of it, as the kernel makes it with the address.
+/// Adds the subnet route that the kernel normally creates along with `address`.
 pub(crate) async fn add_subnet(
     handle: &Handle,
     index: u32,
     address: IpNet,
 ) -> Result<(), NetworkError> {
-    /// As the kernel's own of IPv6 (`IP6_RT_PRIO_ADDRCONF`).
+    /// The kernel's metric for IPv6 prefix routes (`IP6_RT_PRIO_ADDRCONF`).
     const PRIORITY: u32 = 256;
     let route = match address {
         IpNet::V4(four) => RouteMessageBuilder::<Ipv4Addr>::new()
@@ -262,11 +265,11 @@ pub(crate) async fn add_subnet(
             .protocol(RouteProtocol::Kernel)
             .build(),
     };
-    let what = format!("route to {}", address.trunc());
+    let what = format!("add a route to {}", address.trunc());
     add_route(handle, route).await.map_err(NetworkError::netlink(what))
 }
 
-/// Takes a device away; fine when it is not there.
+/// Deletes an interface if it exists.
 pub(crate) async fn delete(handle: &Handle, device: &str) -> Result<(), NetworkError> {
     let Ok(index) = if_nametoindex(device) else { return Ok(()) };
     let gone = || if_nametoindex(device).is_err();
@@ -276,7 +279,7 @@ pub(crate) async fn delete(handle: &Handle, device: &str) -> Result<(), NetworkE
     }
 }
 
-/// Fine when it is not there.
+/// Sets an interface down if it exists.
 pub(crate) async fn take_down(handle: &Handle, device: &str) -> Result<(), NetworkError> {
     let Ok(index) = if_nametoindex(device) else { return Ok(()) };
     match handle.link().set(LinkUnspec::new_with_index(index).down().build()).execute().await {
@@ -285,7 +288,7 @@ pub(crate) async fn take_down(handle: &Handle, device: &str) -> Result<(), Netwo
     }
 }
 
-/// Names of all devices by their index.
+/// Returns the index and name of every interface.
 pub(crate) async fn devices(handle: &Handle) -> Result<Vec<(u32, String)>, NetworkError> {
     let mut found = Vec::new();
     let mut list = handle.link().get().execute();
@@ -301,7 +304,7 @@ pub(crate) async fn devices(handle: &Handle) -> Result<Vec<(u32, String)>, Netwo
     Ok(found)
 }
 
-/// Names of all bridges.
+/// Returns the names of all bridges.
 pub(crate) async fn bridges(handle: &Handle) -> Result<BTreeSet<String>, NetworkError> {
     let mut found = BTreeSet::new();
     let mut list = handle.link().get().execute();
@@ -320,8 +323,8 @@ pub(crate) async fn bridges(handle: &Handle) -> Result<BTreeSet<String>, Network
     Ok(found)
 }
 
-/// Destinations that the host has routes to, each with its device; default routes and those of a
-/// link's own addresses left out.
+/// Returns the destination and interface index of each route in the main table, excluding default
+/// and IPv6 link-local routes.
 pub(crate) async fn routes(handle: &Handle) -> Result<Vec<(IpNet, u32)>, NetworkError> {
     let mut found = Vec::new();
     let four = RouteMessageBuilder::<Ipv4Addr>::new().build();

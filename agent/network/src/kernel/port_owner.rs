@@ -1,4 +1,4 @@
-//! Who holds a port of the host's, for a message that helps.
+//! Identifies the process that has bound a host port, for error messages.
 
 mod scan_budget;
 
@@ -13,29 +13,30 @@ use scan_budget::Budget;
 
 use crate::model::desired::Protocol;
 
-/// The state of a socket of TCP's that listens. Those are listed first.
+/// The TCP LISTEN state in /proc/net/tcp. Listening sockets are listed first.
 const LISTENS: &str = "0A";
 
-/// One look at the kernel's lists takes milliseconds, and serves for all ports that are tried together.
+/// How long a socket list is cached. Reading it takes milliseconds, so ports that are checked
+/// together share one.
 const FRESH: Duration = Duration::from_millis(200);
 
 /// A socket's inode and address.
 type Listener = (String, IpAddr);
-/// By their ports.
+/// Listening sockets by port.
 type Listeners = BTreeMap<u16, Vec<Listener>>;
 
-/// The last look, and when that was.
+/// Cached socket lists and the times at which they were read.
 static SEEN: Mutex<BTreeMap<Protocol, (Instant, Listeners)>> = Mutex::new(BTreeMap::new());
 static FOR_SOCKETS: Budget = Budget::new();
 static FOR_PROCESSES: Budget = Budget::new();
-/// What was found last for each port: a socket's inode, and its program.
+/// Cached socket inode and process description for each port.
 static PROGRAMS: Mutex<BTreeMap<(Protocol, u16), (String, String)>> = Mutex::new(BTreeMap::new());
 
-/// The time for a search is over.
+/// The search exceeded its time budget.
 #[derive(Debug, PartialEq, Eq)]
 struct Late;
 
-/// Where the kernel lists sockets.
+/// Returns the procfs files that list the protocol's sockets.
 fn tables(protocol: Protocol) -> &'static [&'static str] {
     match protocol {
         Protocol::Tcp => &["/proc/thread-self/net/tcp", "/proc/thread-self/net/tcp6"],
@@ -44,12 +45,12 @@ fn tables(protocol: Protocol) -> &'static [&'static str] {
     }
 }
 
-/// The inodes and addresses of the sockets that listen on a port that somebody was just seen to have.
+/// Returns the sockets listening on a port that was just found to be in use.
 fn listening(protocol: Protocol, port: u16) -> Vec<Listener> {
     let mut seen = SEEN.lock().unwrap_or_else(PoisonError::into_inner);
     let is_known =
         |(at, ports): &(Instant, Listeners)| at.elapsed() < FRESH && ports.contains_key(&port);
-    // Where there is no time, what was seen last is the best that is known.
+    // If the time budget is exhausted, fall back to the cached list.
     if !seen.get(&protocol).is_some_and(is_known)
         && let Ok(ports) = FOR_SOCKETS.spend(|until| listeners(protocol, until))
     {
@@ -84,13 +85,14 @@ fn in_time(until: Instant) -> Result<(), Late> {
     if Instant::now() < until { Ok(()) } else { Err(Late) }
 }
 
-/// Whether somebody is seen to listen on the port, and only for programs on this host.
+/// Returns whether the port has listeners and all of them are bound to loopback addresses.
 pub(crate) fn is_on_loopback_alone(protocol: Protocol, port: u16) -> bool {
     let found = listening(protocol, port);
     !found.is_empty() && found.iter().all(|(_, address)| address.is_loopback())
 }
 
-/// The local address of a line: words of four bytes, each as a number of this machine's.
+/// Parses the local address in a /proc/net line, which consists of native-endian 32-bit words in
+/// hex.
 fn address(line: &str) -> Option<IpAddr> {
     let (text, _) = line.split_ascii_whitespace().nth(1)?.rsplit_once(':')?;
     let word = |word: &[u8]| u32::from_str_radix(std::str::from_utf8(word).ok()?, 16).ok();
@@ -102,7 +104,8 @@ fn address(line: &str) -> Option<IpAddr> {
     }
 }
 
-/// Who listens on the port, and where: `nginx (pid 4711, nginx.service) at 0.0.0.0:80`. None when nobody is seen to.
+/// Describes the port's listener, as in `nginx (pid 4711, nginx.service) at 0.0.0.0:80`. Returns
+/// `None` if no listener is found.
 pub(crate) fn owner(protocol: Protocol, port: u16) -> Option<String> {
     let (inode, address) = listening(protocol, port).into_iter().next()?;
     let mut programs = PROGRAMS.lock().unwrap_or_else(PoisonError::into_inner);
@@ -113,14 +116,15 @@ pub(crate) fn owner(protocol: Protocol, port: u16) -> Option<String> {
             programs.insert((protocol, port), (inode, program.clone()));
             program
         }
-        // No process has the kernel's own sockets, nor can all be seen from a container.
-        Ok(None) => "the kernel, as for NFS,".to_owned(),
-        Err(Late) => "a program (`ss -lnp` tells which)".to_owned(),
+        // Kernel sockets have no process. Processes outside our PID namespace are not visible
+        // either.
+        Ok(None) => "the kernel (for example NFS)".to_owned(),
+        Err(Late) => "an unidentified process (see `ss -lnp`)".to_owned(),
     };
     Some(format!("{program} at {}", SocketAddr::new(address, port)))
 }
 
-/// The process that has a socket open, with its pid and the service of systemd's that it is of.
+/// Returns the name, PID and systemd unit of the process that has the socket open.
 fn program(inode: &str, until: Instant) -> Result<Option<String>, Late> {
     let wanted = format!("socket:[{inode}]");
     for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
@@ -140,8 +144,8 @@ fn program(inode: &str, until: Instant) -> Result<Option<String>, Late> {
     Ok(None)
 }
 
-/// The innermost service of systemd's in a process's cgroups (`HIERARCHY:CONTROLLERS:PATH`, cgroups(7)): what one stops
-/// to end it.
+/// Returns the innermost systemd service in a process's cgroup list (`HIERARCHY:CONTROLLERS:PATH`,
+/// cgroups(7)). This is the unit that the operator would stop.
 fn unit(cgroups: &str) -> Option<&str> {
     let paths = cgroups.lines().filter_map(|line| line.splitn(3, ':').nth(2));
     paths.flat_map(|path| path.split('/')).rfind(|part| part.ends_with(".service"))
@@ -152,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_listens_is_told_with_where() {
+    fn reports_listener_pid_and_address() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let own = listener.local_addr().unwrap();
         let owner = owner(Protocol::Tcp, own.port()).unwrap();
@@ -161,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn hundreds_of_ports_are_seen_to_be_on_loopback() {
+    fn detects_hundreds_of_loopback_listeners() {
         let held: Vec<_> =
             (0..500).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
         let mut ports = held.iter().map(|one| one.local_addr().unwrap().port());
@@ -169,13 +173,13 @@ mod tests {
     }
 
     #[test]
-    fn no_search_goes_on_beyond_its_time() {
+    fn searches_stop_at_deadline() {
         assert_eq!(program("1", Instant::now()), Err(Late));
         assert_eq!(listeners(Protocol::Tcp, Instant::now()), Err(Late));
     }
 
     #[test]
-    fn a_process_is_of_the_innermost_service() {
+    fn finds_innermost_systemd_unit() {
         for (cgroups, expected) in [
             ("0::/system.slice/nginx.service\n", Some("nginx.service")),
             ("0::/user.slice/user@7.service/app.slice/web.service/sub\n", Some("web.service")),
@@ -188,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_read_as_this_machine_writes_it() {
+    fn parses_native_endian_addresses() {
         for (words, expected) in [
             (vec![[127, 0, 0, 1]], "127.0.0.1"),
             (vec![[0; 4], [0; 4], [0; 4], [0, 0, 0, 1]], "::1"),

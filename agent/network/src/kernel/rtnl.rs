@@ -1,12 +1,14 @@
-//! Calls that take the kernel's one lock for all interfaces, addresses and routes (RTNL). Anybody on the host may hold that for
-//! long, a container too; so none is made by a thread that the agent's other work depends on, its heartbeats first of all.
+//! Runs calls that take the kernel's global RTNL lock. Any process, including a container, can hold
+//! that lock for a long time, so these calls must not block the runtime threads that send
+//! heartbeats.
 
 use std::future::Future;
 use std::io;
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// Drives a netlink connection by a thread of its own: the kernel does what a message asks for while that is sent.
+/// Drives a netlink connection on a dedicated thread, because the kernel processes requests inside
+/// the send call.
 pub(crate) fn drive(connection: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
     let runtime = Handle::current();
     std::thread::Builder::new()
@@ -15,7 +17,7 @@ pub(crate) fn drive(connection: impl Future<Output = ()> + Send + 'static) -> io
         .map(drop)
 }
 
-/// Makes one call, while another thread takes over this one's tasks.
+/// Runs a blocking call while the runtime moves this thread's tasks to another thread.
 pub(crate) fn call<T>(call: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(call),

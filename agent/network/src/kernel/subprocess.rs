@@ -1,4 +1,4 @@
-//! Runs a program that talks to the kernel: its input is one text, its output another.
+//! Runs firewall binaries with text on stdin and captures their output.
 
 use std::io;
 use std::process::Stdio;
@@ -8,19 +8,22 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// The largest tables take it a quarter of that.
+/// Timeout for one command. The largest rulesets need about a quarter of it.
 const LONGEST: Duration = Duration::from_secs(60);
 
-/// How a program ended.
+/// Result of a command.
 pub(crate) enum Outcome {
-    /// What it has printed.
+    /// The command succeeded. Holds its stdout.
     Done(String),
-    /// What it has said on its standard error.
+    /// The command failed or timed out. Holds its stderr or a timeout message.
     Refused(String),
 }
 
+/// Runs `program` with `input` on stdin and waits for it to exit.
+///
 /// # Errors
-/// It can't be run.
+///
+/// Returns an error if the process cannot be started.
 pub(crate) async fn run(program: &str, args: &[&str], input: &str) -> io::Result<Outcome> {
     let mut child = Command::new(program)
         .args(args)
@@ -31,14 +34,14 @@ pub(crate) async fn run(program: &str, args: &[&str], input: &str) -> io::Result
         .spawn()?;
     let work = async {
         if let Some(mut stdin) = child.stdin.take() {
-            // A program that ends before it has read all says why on its standard error.
+            // If the process exits before reading all input, its stderr has the reason.
             let _ = stdin.write_all(input.as_bytes()).await;
         }
         child.wait_with_output().await
     };
     let Ok(output) = timeout(LONGEST, work).await else {
         let seconds = LONGEST.as_secs();
-        return Ok(Outcome::Refused(format!("{program} had not ended after {seconds} s")));
+        return Ok(Outcome::Refused(format!("{program} timed out after {seconds} s")));
     };
     let output = output?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();

@@ -1,4 +1,4 @@
-//! Kernel parameters of the host's network that containers need.
+//! Network sysctls that containers require.
 
 use std::fs;
 use std::io;
@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use crate::error::NetworkError;
 use crate::model::firewall::Family;
 
-/// From the first on the kernel cleans up, and above the last it takes no more (arp(7)).
+/// Minimum neighbor table thresholds. Garbage collection starts at `gc_thresh1`, and `gc_thresh3`
+/// is the hard limit (arp(7)).
 const NEIGHBOURS: [(&str, u32); 3] =
     [("gc_thresh3", 1 << 18), ("gc_thresh2", 1 << 15), ("gc_thresh1", 1 << 12)];
 
@@ -16,19 +17,19 @@ fn write(path: &Path, value: &str) -> Result<(), NetworkError> {
     crate::kernel::rtnl::call(|| fs::write(path, value)).map_err(NetworkError::io(path))
 }
 
-/// A parameter of an interface in the network of the calling thread: `net.ipv4.conf.IFNAME.log_martians`.
-/// All others may be the host's.
+/// Sets a per-interface sysctl, such as `net.ipv4.conf.IFNAME.log_martians`, in the calling
+/// thread's network namespace. Other sysctls are rejected because they could affect the host.
 pub(crate) fn set_in_network(name: &str, device: &str, value: &str) -> Result<(), NetworkError> {
     let is_of_device = name.starts_with("net.") && name.contains(".IFNAME.") && !name.contains('/');
     if !is_of_device {
-        let source = io::Error::new(io::ErrorKind::InvalidInput, "it is not of an interface");
+        let source = io::Error::new(io::ErrorKind::InvalidInput, "not a per-interface sysctl");
         return Err(NetworkError::Io { path: PathBuf::from(name), source });
     }
     let parts = name.split('.').map(|part| if part == "IFNAME" { device } else { part });
     write(&Path::new("/proc/sys").join(parts.collect::<PathBuf>()), value)
 }
 
-/// Where the parameters of a family's devices are.
+/// Returns the directory of per-interface sysctls for an address family.
 fn conf(family: Family) -> &'static Path {
     Path::new(match family {
         Family::V4 => "/proc/sys/net/ipv4/conf",
@@ -40,7 +41,7 @@ fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_default().trim().to_owned()
 }
 
-/// Those that the kernel gives no program by chance, since a service is to have them.
+/// Returns the ports excluded from automatic assignment (`ip_local_reserved_ports`).
 pub(crate) fn reserved_ports() -> Vec<RangeInclusive<u16>> {
     let range = |text: &str| {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
@@ -50,7 +51,7 @@ pub(crate) fn reserved_ports() -> Vec<RangeInclusive<u16>> {
     all.split(',').filter_map(range).collect()
 }
 
-/// The lowest port that the kernel gives to the connections of the host's programs, of IPv6 too.
+/// Returns the start of the host's ephemeral port range, which also applies to IPv6.
 pub(crate) fn first_local_port() -> Option<u16> {
     read(Path::new("/proc/sys/net/ipv4/ip_local_port_range"))
         .split_whitespace()
@@ -59,9 +60,9 @@ pub(crate) fn first_local_port() -> Option<u16> {
         .ok()
 }
 
-/// Turns routing on; whether it was off. What was before is kept in the state folder, for [`closed`] and
-/// [`restore_forwarding`]. A host that routes IPv6 takes no router's advertisements, unless it is told to: one that
-/// lives by them would lose its own way out.
+/// Enables IP forwarding and returns whether it was disabled. The previous settings are saved for
+/// [`closed`] and [`restore_forwarding`]. Also raises `accept_ra` to 2, because a forwarding host
+/// would otherwise ignore router advertisements and lose its IPv6 default route.
 pub(crate) fn enable_forwarding(state: &Path, family: Family) -> Result<bool, NetworkError> {
     let conf = conf(family);
     let all = conf.join("all/forwarding");
@@ -78,11 +79,12 @@ pub(crate) fn enable_forwarding(state: &Path, family: Family) -> Result<bool, Ne
             devices.iter().map(|device| device.join("forwarding")).filter(|path| *path != all);
         let own: Vec<PathBuf> = own.collect();
         let line = |path: &PathBuf| format!("{} {}\n", read(path), path.display());
-        // The last is set back first: it changes all others.
+        // Entries are restored in reverse order. `all` must be restored first because it overwrites
+        // the others.
         let before: String = advertised.iter().chain(&own).chain([&all]).map(line).collect();
         write(&kept, &before)?;
     }
-    // First, so that none is lost.
+    // Do this before enabling forwarding, so that no advertised route is lost.
     for path in advertised {
         write(&path, "2")?;
     }
@@ -90,13 +92,13 @@ pub(crate) fn enable_forwarding(state: &Path, family: Family) -> Result<bool, Ne
     Ok(true)
 }
 
-/// Devices that forwarded nothing before [`enable_forwarding`] turned it on; those that came later are of somebody
-/// who may need it.
+/// Returns the interfaces that had forwarding disabled before [`enable_forwarding`]. Interfaces
+/// created later are excluded, because their owners may rely on forwarding.
 pub(crate) fn closed(state: &Path, family: Family) -> Vec<String> {
     let before = fs::read_to_string(kept(state, family)).unwrap_or_default();
     let closed = before.lines().filter_map(|line| {
         let device = line.strip_prefix("0 ")?.strip_suffix("/forwarding")?.rsplit('/').next()?;
-        // What a firewall could take for something else than a name.
+        // Skip names that could be misparsed in firewall rules.
         let is_plain = device.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b));
         (is_plain && !["all", "default", "lo"].contains(&device)).then(|| device.to_owned())
     });
@@ -105,12 +107,12 @@ pub(crate) fn closed(state: &Path, family: Family) -> Vec<String> {
     closed
 }
 
-/// The kernel's table of neighbours is one for all networks of the host, and without room in it nobody gets a new
-/// one. Its default of 1,024 is less than one container can use up. Never lowered: others may have raised it.
+/// Raises the neighbor table limits, but never lowers them. The table is shared by all network
+/// namespaces, and a single container can exhaust the default of 1,024 entries.
 pub(crate) fn make_room_for_neighbours() -> Result<(), NetworkError> {
     for family in ["ipv4", "ipv6"] {
         let folder = Path::new("/proc/sys/net").join(family).join("neigh/default");
-        // The highest first: above it the others have no sense.
+        // Raise the hard limit first, so that the other thresholds stay below it.
         for (name, least) in NEIGHBOURS {
             let path = folder.join(name);
             let now = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());
@@ -122,7 +124,7 @@ pub(crate) fn make_room_for_neighbours() -> Result<(), NetworkError> {
     Ok(())
 }
 
-/// Sets routing back to what it was before this engine turned it on.
+/// Restores the forwarding settings saved by [`enable_forwarding`].
 pub(crate) fn restore_forwarding(state: &Path) -> Result<(), NetworkError> {
     restore(&kept(state, Family::V6)).and(restore(&kept(state, Family::V4)))
 }
@@ -140,7 +142,7 @@ fn restore(kept: &Path) -> Result<(), NetworkError> {
         read => read.map_err(NetworkError::io(kept))?,
     };
     for (value, path) in before.lines().rev().filter_map(|line| line.split_once(' ')) {
-        // A device may have gone.
+        // The interface may have been removed.
         if Path::new(path).exists() {
             write(Path::new(path), value)?;
         }
@@ -150,12 +152,12 @@ fn restore(kept: &Path) -> Result<(), NetworkError> {
 
 const IPV6: &str = "/proc/sys/net/ipv6/conf";
 
-/// Whether the kernel has IPv6.
+/// Returns whether the kernel supports IPv6.
 pub(crate) fn has_ipv6() -> bool {
     Path::new(IPV6).exists()
 }
 
-/// A device may have IPv6 addresses, whatever the host's default is.
+/// Enables IPv6 on an interface, regardless of the host's default.
 pub(crate) fn enable_ipv6(device: &str) -> Result<(), NetworkError> {
     let conf = Path::new(IPV6);
     if !has_ipv6() {
@@ -164,11 +166,13 @@ pub(crate) fn enable_ipv6(device: &str) -> Result<(), NetworkError> {
     write(&conf.join(device).join("disable_ipv6"), "0")
 }
 
-/// The VXLAN device: what comes by it may be from anywhere, when it came in by another node.
+/// Configures the VXLAN interface, which must accept any source address because peers forward
+/// external clients.
 pub(crate) fn set_up_overlay(name: &str) -> Result<(), NetworkError> {
     let conf = Path::new("/proc/sys/net/ipv4/conf");
     let all = fs::read_to_string(conf.join("all/rp_filter")).unwrap_or_default();
-    // The stricter of the two counts: where all devices check, this one checks loosely.
+    // The kernel uses the higher of the two values, so loose mode is the weakest available if `all`
+    // is set.
     let check = if all.trim() == "0" { "0" } else { "2" };
     for (key, value) in [("rp_filter", check), ("send_redirects", "0"), ("forwarding", "1")] {
         write(&conf.join(name).join(key), value)?;
@@ -181,8 +185,8 @@ pub(crate) fn set_up_overlay(name: &str) -> Result<(), NetworkError> {
     no.iter().try_for_each(|(key, value)| write(&six.join(key), value))
 }
 
-/// The host side of a veth: answers ARP for all that it has a route to, at once; takes packets
-/// only from the address that is routed to it; never tells a container of a shorter way.
+/// Configures the host end of a veth pair: proxy ARP without delay, strict reverse path filtering,
+/// and no ICMP redirects.
 pub(crate) fn set_up_veth(name: &str) -> Result<(), NetworkError> {
     let conf = Path::new("/proc/sys/net/ipv4/conf").join(name);
     for (key, value) in
@@ -191,7 +195,7 @@ pub(crate) fn set_up_veth(name: &str) -> Result<(), NetworkError> {
         write(&conf.join(key), value)?;
     }
     write(&Path::new("/proc/sys/net/ipv4/neigh").join(name).join("proxy_delay"), "0")?;
-    // No container is the host's router.
+    // Never accept a container as the host's router.
     let six = Path::new(IPV6).join(name);
     if !six.exists() {
         return Ok(());

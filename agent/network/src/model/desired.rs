@@ -1,4 +1,4 @@
-//! What a node's network should be.
+//! Desired network state of a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,43 +8,44 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 use shoal_proto::net::dual_stack::Pairs;
 
-/// The cluster's id of a network.
+/// Cluster-wide ID of a network.
 pub type NetworkId = String;
 
-/// All of it. Order means nothing.
+/// The complete desired network state of a node. List order is not significant.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Desired {
-    /// Networks that have a container here, or a published port.
+    /// Networks that have a container or a published port on this node.
     pub networks: Vec<Network>,
-    /// Services that can be reached from here.
+    /// Services reachable from this node.
     pub services: Vec<Service>,
     /// Containers on this node.
     pub containers: Vec<Container>,
-    /// Containers on other nodes that have names of their own.
+    /// Containers on other nodes that have their own DNS names.
     pub elsewhere: Vec<Container>,
-    /// Addresses that containers have, on whatever node.
+    /// Addresses allocated to containers on any node.
     pub held: BTreeSet<Ipv4Addr>,
-    /// The other nodes; none where this one is alone.
+    /// Overlay configuration, or `None` if there are no other nodes.
     pub overlay: Option<Overlay>,
 }
 
-/// The other nodes and what is on them.
+/// Overlay peers and the routes to their containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Overlay {
-    /// Where they find this one.
+    /// Address at which peers reach this node.
     pub own: Ipv4Addr,
-    /// By where they are.
+    /// Peers, keyed by node address.
     pub peers: BTreeMap<Ipv4Addr, Peer>,
-    /// The node of each container elsewhere that this node's containers may reach.
+    /// Node address for each remote container address that local containers may reach.
     pub routes: BTreeMap<Ipv4Addr, Ipv4Addr>,
 }
 
-/// Another node.
+/// Another node in the overlay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Peer {
-    /// Its agent's.
+    /// Port of the peer's agent.
     pub port: u16,
-    /// The managers have not heard of it. Its containers may run on.
+    /// Whether the peer has missed its heartbeats to the managers. Its containers may still be
+    /// running.
     pub is_silent: bool,
 }
 
@@ -52,92 +53,93 @@ pub struct Peer {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Network {
-    /// The cluster's id.
+    /// Cluster-wide network ID.
     pub id: NetworkId,
-    /// The full name, for people.
+    /// Full human-readable name.
     pub name: String,
-    /// Its addresses.
+    /// IPv4 subnet.
     pub subnet: Ipv4Net,
-    /// The nodes' own address on it; DNS answers there.
+    /// Gateway address, identical on every node. The DNS server listens on it.
     pub gateway: Ipv4Addr,
-    /// Its IPv6 addresses, where it has some; at least as many as the others.
+    /// IPv6 subnet, if any. At least as large as the IPv4 subnet.
     pub subnet6: Option<Ipv6Net>,
-    /// Addresses of both that go together though they are at different places.
+    /// Explicit pairs of IPv4 and IPv6 addresses whose offsets in their subnets differ.
     pub pairs: Pairs,
-    /// No way out.
+    /// Whether external connectivity is disabled.
     pub internal: bool,
 }
 
 impl Network {
-    /// The id of a node's own network. Other nodes have the same addresses on theirs.
+    /// ID of the node-local network. Every node uses the same addresses on its local network.
     pub const OWN: &str = "local";
 
-    /// The IPv6 address that goes with an IPv4 one. Who holds the one holds the other.
+    /// Returns the IPv6 address paired with an IPv4 address. Both always have the same owner.
     #[must_use]
     pub fn second(&self, address: Ipv4Addr) -> Option<Ipv6Addr> {
         self.pairs.second(self.subnet, self.subnet6?, address)
     }
 
-    /// An address with the second one that it has.
+    /// Returns `address` followed by its paired IPv6 address, if any.
     pub fn both(&self, address: Ipv4Addr) -> impl Iterator<Item = IpAddr> + use<> {
         [Some(IpAddr::V4(address)), self.second(address).map(IpAddr::V6)].into_iter().flatten()
     }
 
-    /// The gateway's addresses, each with the length of its subnet.
+    /// Returns the gateway addresses with their prefix lengths.
     pub(crate) fn gateways(&self) -> impl Iterator<Item = IpNet> + use<> {
         let four = IpNet::new(self.gateway.into(), self.subnet.prefix_len()).ok();
         [four, self.second_net(self.gateway).map(IpNet::V6)].into_iter().flatten()
     }
 
-    /// The IPv4 address that has that second one.
+    /// Returns the IPv4 address paired with an IPv6 address.
     pub(crate) fn first(&self, second: Ipv6Addr) -> Option<Ipv4Addr> {
         self.pairs.first(self.subnet, self.subnet6?, second)
     }
 
-    /// The same with the length of its subnet.
+    /// Returns the IPv6 address paired with `address`, with the subnet's prefix length.
     pub(crate) fn second_net(&self, address: Ipv4Addr) -> Option<Ipv6Net> {
         Ipv6Net::new(self.second(address)?, self.subnet6?.prefix_len()).ok()
     }
 }
 
-/// A service with those of its tasks that take connections.
+/// A service and its tasks that accept connections.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Service {
-    /// The cluster's id.
+    /// Cluster-wide service ID.
     pub id: String,
-    /// STACK_SERVICE
+    /// Full name, in the form `STACK_SERVICE`.
     pub name: String,
-    /// Its name inside the stack.
+    /// Service name without the stack prefix.
     pub short_name: String,
-    /// Its virtual address on each network; none in DNS round-robin mode.
+    /// Virtual IP on each network. Empty in DNS round-robin mode.
     pub vips: BTreeMap<NetworkId, Ipv4Addr>,
-    /// Further names on each of its networks.
+    /// DNS aliases on each network.
     pub aliases: BTreeMap<NetworkId, Vec<String>>,
-    /// Ports open on nodes.
+    /// Published ports.
     pub ports: Vec<PublishedPort>,
     /// Healthy, running tasks.
     pub endpoints: Vec<Endpoint>,
-    /// A client's connections all go to one endpoint while that is there.
+    /// Whether all connections from a client go to the same endpoint for as long as it exists.
     pub sticky: bool,
 }
 
-/// A task that takes connections.
+/// A task that accepts connections.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Endpoint {
-    /// The task's id.
+    /// Task ID.
     pub task: String,
-    /// Its slot.
+    /// Slot number of the task.
     pub slot: u64,
-    /// It runs on this node.
+    /// Whether the task runs on this node.
     pub local: bool,
-    /// Its address on each network.
+    /// Address of the task on each network.
     pub addresses: BTreeMap<NetworkId, Ipv4Addr>,
-    /// The network that its container answers strangers by; none: the only one.
+    /// Network that carries the container's default route. `None` selects its only network.
     pub way_out: Option<NetworkId>,
 }
 
 impl Endpoint {
-    /// Where published ports lead to: a reply with another address would go the wrong way.
+    /// Returns the network and address that published ports forward to. Replies from any other
+    /// address would leave through the wrong interface.
     fn outward(&self) -> Option<(&str, Ipv4Addr)> {
         let way_out =
             self.way_out.as_ref().and_then(|network| self.addresses.get_key_value(network));
@@ -149,11 +151,11 @@ impl Endpoint {
 /// A transport protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Protocol {
-    /// RFC 9293
+    /// TCP (RFC 9293).
     Tcp,
-    /// RFC 768
+    /// UDP (RFC 768).
     Udp,
-    /// RFC 9260
+    /// SCTP (RFC 9260).
     Sctp,
 }
 
@@ -167,37 +169,38 @@ impl fmt::Display for Protocol {
     }
 }
 
-/// Where a published port is open.
+/// Publishing mode of a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PortMode {
-    /// On every node, for all tasks.
+    /// Published on every node and load balanced across tasks.
     Ingress,
-    /// On the nodes of its tasks, for those.
+    /// Published only on nodes that run a task, and forwarded to the local tasks.
     Host,
 }
 
-/// A port open on the node.
+/// A port published on the node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PublishedPort {
-    /// Its protocol.
+    /// Transport protocol.
     pub protocol: Protocol,
     /// The container's port.
     pub target: u16,
     /// The node's port.
     pub published: u16,
-    /// The only address it is open on; none: all.
+    /// Host address to publish on, or `None` for all addresses.
     pub host_ip: Option<IpAddr>,
-    /// Where it is open.
+    /// Publishing mode.
     pub mode: PortMode,
-    /// Connections begin with a PROXY protocol header: the proxy alone serves it, and only for TCP.
+    /// Whether connections start with a PROXY protocol header. TCP only, and always served by the
+    /// userspace proxy.
     pub proxy_protocol: bool,
 }
 
-/// With the address that it is open at; none: all.
+/// Protocol, port and host address of a published port. `None` means all addresses.
 pub(crate) type OwnPort = (Protocol, u16, Option<IpAddr>);
 
 impl PublishedPort {
-    /// Where on the node it is open.
+    /// Returns the protocol, port and host address that this port occupies.
     pub(crate) fn place(&self) -> OwnPort {
         (self.protocol, self.published, self.at())
     }
@@ -206,49 +209,52 @@ impl PublishedPort {
         self.host_ip.filter(|ip| !ip.is_unspecified())
     }
 
-    /// Whether no rule leads it on, on any node: it is the loopback's, or has to begin with a header.
+    /// Returns whether only the userspace proxy can serve the port, because it is on a loopback
+    /// address or uses the PROXY protocol.
     pub(crate) fn is_the_proxys(&self) -> bool {
         self.proxy_protocol || self.host_ip.is_some_and(|ip| ip.is_loopback())
     }
 
-    /// Whether nobody else has it of those that go before services. One at another address, or at one while
-    /// this is open at all, leaves it the rest.
+    /// Returns whether the port is not shadowed by the host-mode ports in `own`, which take
+    /// precedence over ingress ports. A host-mode port on a specific address leaves the other
+    /// addresses available.
     pub(crate) fn is_free(&self, own: &BTreeSet<OwnPort>) -> bool {
         let is_taken = |at| own.contains(&(self.protocol, self.published, at));
         self.mode == PortMode::Host || !(is_taken(None) || is_taken(self.at()))
     }
 }
 
-/// A container's place on a network.
+/// A container's attachment to a network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attachment {
-    /// The network.
+    /// Network ID.
     pub network: NetworkId,
-    /// Its address there.
+    /// Address of the container on the network.
     pub address: Ipv4Addr,
-    /// Further names there.
+    /// DNS aliases on the network.
     pub aliases: Vec<String>,
 }
 
-/// A container with its places on networks.
+/// A container and its network attachments.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Container {
-    /// Its id.
+    /// Container ID.
     pub id: String,
-    /// What it is called on all of its networks, for DNS.
+    /// DNS names of the container on all of its networks.
     pub names: Vec<String>,
-    /// The full name of the service that it is a task of; empty: a single container.
+    /// Full name of the container's service. Empty for a standalone container.
     pub service: String,
-    /// Whom to ask for names of the rest of the world; empty: the host's resolvers.
+    /// Upstream DNS servers for external names. If empty, the host's resolvers are used.
     pub dns: Vec<IpAddr>,
-    /// What it alone calls others by, with their names.
+    /// Link aliases visible only to this container, mapped to their target names.
     pub links: BTreeMap<String, String>,
-    /// Its addresses.
+    /// Network attachments.
     pub attachments: Vec<Attachment>,
 }
 
 impl Desired {
-    /// Ports that lead to containers here alone: no service gets them, which may not know of it.
+    /// Returns the host-mode ports of local containers. They take precedence over ingress ports,
+    /// which may have been allocated without knowledge of them.
     pub(crate) fn own_ports(&self) -> BTreeSet<OwnPort> {
         let here = self.services.iter().filter(|one| one.endpoints.iter().any(|one| one.local));
         let ports = here.flat_map(|service| &service.ports);
@@ -256,7 +262,8 @@ impl Desired {
         own.map(PublishedPort::place).collect()
     }
 
-    /// Those of the containers here, of both families; each with its container, and the one of IPv4 that it goes with.
+    /// Returns every IPv4 and IPv6 address of the local containers, as (container, paired IPv4
+    /// address, address).
     pub(crate) fn own_addresses(&self) -> Vec<(&Container, Ipv4Addr, IpAddr)> {
         let networks: BTreeMap<&str, &Network> =
             self.networks.iter().map(|network| (network.id.as_str(), network)).collect();
@@ -270,14 +277,14 @@ impl Desired {
         all
     }
 
-    /// The container that goes before a service that publishes the same port.
+    /// Describes the local container whose host-mode port shadows `port`, if any.
     pub(crate) fn publisher_here(&self, port: &PublishedPort) -> Option<String> {
         let wanted = [(port.protocol, port.published, None), port.place()];
         let has = |own: &PublishedPort| own.mode == PortMode::Host && wanted.contains(&own.place());
         let mut here = self.services.iter().filter(|one| one.ports.iter().any(has));
         here.find_map(|service| {
             let endpoint = service.endpoints.iter().find(|endpoint| endpoint.local)?;
-            // A single container is a service of its own.
+            // A standalone container is represented as a service with the same ID.
             Some(match endpoint.task == service.id {
                 true => format!("container {}", service.name),
                 false => format!("a task of service {}", service.name),
@@ -285,14 +292,15 @@ impl Desired {
         })
     }
 
-    /// The same of a host that has IPv4 alone.
+    /// Returns a copy without IPv6 subnets, for IPv4-only hosts.
     pub(crate) fn without_ipv6(&self) -> Self {
         let mut without = self.clone();
         without.networks.iter_mut().for_each(|network| network.subnet6 = None);
         without
     }
 
-    /// The same without what is on those nodes: no new connection goes there.
+    /// Returns a copy in which the given nodes are marked unresponsive and their endpoints are
+    /// removed, so that they get no new connections.
     pub(crate) fn without(&self, gone: &BTreeSet<Ipv4Addr>) -> Self {
         let mut without = self.clone();
         let Some(overlay) = without.overlay.as_mut().filter(|_| !gone.is_empty()) else {
@@ -310,7 +318,7 @@ impl Desired {
         without
     }
 
-    /// The same as if those nodes were not there.
+    /// Returns a copy without the endpoints, peer entries and routes of the given nodes.
     pub(crate) fn forgetting(&self, nodes: &BTreeSet<Ipv4Addr>) -> Self {
         let mut without = self.without(nodes);
         if let Some(overlay) = &mut without.overlay {
@@ -320,7 +328,7 @@ impl Desired {
         without
     }
 
-    /// In an order that equal states share.
+    /// Returns a copy in canonical order, so that equivalent states compare equal.
     pub(crate) fn sorted(&self) -> Self {
         let mut sorted = self.clone();
         sorted.networks.sort_by(|a, b| a.id.cmp(&b.id));
@@ -343,14 +351,15 @@ impl Desired {
 }
 
 impl Service {
-    /// The stack that it is of, whose services call it by its short name; none for one made by itself.
+    /// Returns the name of the service's stack, if any. Services in that stack can resolve it by
+    /// its short name.
     pub(crate) fn stack(&self) -> Option<&str> {
         self.name.strip_suffix(&self.short_name)?.strip_suffix('_')
     }
 
-    /// Addresses that the port leads to from this node, each with its network, one for each endpoint:
-    /// those of this node where it has some, which saves a way, unless a client is to come to the
-    /// same one by any node.
+    /// Returns the network and address of each backend for `port` on this node. Local endpoints are
+    /// preferred to save a hop, unless the service is sticky and every node must choose the same
+    /// backend.
     pub(crate) fn targets(&self, port: &PublishedPort) -> Vec<(&str, Ipv4Addr)> {
         let has_local = !self.sticky && self.endpoints.iter().any(|endpoint| endpoint.local);
         let reachable = self

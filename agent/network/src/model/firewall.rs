@@ -1,5 +1,5 @@
-//! What one family of addresses has of a desired state, in an order that equal states share: the rules
-//! of a host's firewall are made of it, whichever firewall that is.
+//! Backend-independent firewall model: the desired state for one address family, in canonical
+//! order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -14,100 +14,105 @@ use crate::model::desired::{
 use crate::model::marks::Marks;
 use crate::model::masquerade::SourcePorts;
 
-/// A family of addresses.
+/// An IP address family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Family {
     V4,
     V6,
 }
 
-/// Everything that rules are made of.
+/// All inputs to the firewall rules of one address family.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct View {
     pub(crate) family: Family,
     pub(crate) networks: Vec<Range>,
     /// The addresses of this node's containers.
     pub(crate) own: BTreeSet<IpAddr>,
-    /// What leads to endpoints; no two for the same.
+    /// Load balancers, each with a distinct frontend.
     pub(crate) balanced: Vec<Balanced>,
-    /// Where services' addresses and published ports lead to, from whatever node.
+    /// Endpoint addresses of all services, on any node.
     pub(crate) endpoints: BTreeSet<IpAddr>,
     pub(crate) others: Option<Others>,
-    /// Between these nothing passes.
+    /// Host interfaces between which forwarding is blocked.
     pub(crate) closed: Vec<Device>,
-    /// These get no new connections.
+    /// Containers whose new connections are blocked because of conntrack pressure.
     pub(crate) crowding: BTreeSet<IpAddr>,
-    /// Ports of the node that are open and lead nowhere; with no address: at all that the family has.
+    /// Open ports without endpoints, on which connections are rejected. No address means all
+    /// addresses of the family.
     pub(crate) refused: BTreeSet<OwnPort>,
     pub(crate) source_ports: SourcePorts,
-    /// The ports of containers here that the rules lead published ones to. By other nodes nothing else is reached from other
-    /// networks. Their rules can't see to that: a container can have its packet's checksum put on the address or the port after
-    /// them, and they keep flows whose container here has ended.
+    /// Local container ports that ingress ports forward to. Peers can reach nothing else across
+    /// networks.
+    ///
+    /// This is enforced on the receiving node, because a container can rewrite an address or port
+    /// after the sending node's rules through checksum offload, and peers can keep flows to exited
+    /// containers.
     pub(crate) targets: BTreeSet<(IpAddr, Protocol, u16)>,
 }
 
-/// What an engine has found of its host.
+/// Observed state of the host and its peers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Host {
     pub(crate) has_ipv6: bool,
-    /// Devices that forwarded nothing before the engine needed routing.
+    /// Interfaces that had forwarding disabled before the engine enabled it.
     pub(crate) closed: BTreeMap<Family, Vec<Device>>,
-    /// Where names are answered at gateways where somebody else has the usual port. None: nowhere.
+    /// Fallback DNS port of each gateway whose default port is in use. `None` if no port could be
+    /// opened.
     pub(crate) dns: BTreeMap<IpAddr, Option<u16>>,
-    /// Containers that have most of the connections that the host can keep in mind.
+    /// Containers that exceed their share of the conntrack table.
     pub(crate) crowding: BTreeSet<IpAddr>,
-    /// Published ports that programs of the host have.
+    /// Published ports that host processes have bound.
     pub(crate) taken: BTreeSet<OwnPort>,
-    /// Those that the proxy has open and that lead nowhere: at `0.0.0.0` and `::` they are of one family.
+    /// Ports that the proxy has open without backends. `0.0.0.0` and `::` each cover one address
+    /// family.
     pub(crate) idle: BTreeSet<OwnPort>,
-    /// Ports that the host keeps for services of its own.
+    /// Ports reserved for the host's own services.
     pub(crate) reserved: Vec<RangeInclusive<u16>>,
-    /// The lowest port that its own connections get.
+    /// Start of the host's ephemeral port range.
     pub(crate) first_local_port: Option<u16>,
-    /// Other nodes that do not answer.
+    /// Peers that do not respond to probes.
     pub(crate) gone: BTreeSet<Ipv4Addr>,
-    /// As [`Others::unheard`].
+    /// See [`Others::unheard`].
     pub(crate) unheard: BTreeSet<(Ipv4Addr, IpAddr)>,
-    /// The largest packets that get to other nodes, where that is less than usual.
+    /// Reduced path MTUs, by node.
     pub(crate) narrow: BTreeMap<Ipv4Addr, u32>,
 }
 
-/// A network device of the host's.
+/// A host network interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Device {
     pub(crate) name: String,
     pub(crate) is_bridge: bool,
 }
 
-/// A network's addresses.
+/// A network's subnet and gateway in one address family.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Range {
     pub(crate) subnet: IpNet,
     pub(crate) gateway: IpAddr,
     pub(crate) internal: bool,
-    /// Its addresses mean the same containers on all nodes.
+    /// Whether the network is cluster-wide rather than node-local.
     pub(crate) is_shared: bool,
-    /// The gateway's port for names, if it has one.
+    /// DNS listening port on the gateway, if any.
     pub(crate) dns: Option<u16>,
 }
 
-/// A service's address or published port, and where new connections to it go. There is a target at
-/// the least.
+/// A service VIP or published port with its backends. There is always at least one backend.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Balanced {
-    /// Made of ids: what comes and goes leaves the others' names as they are.
+    /// Chain name. Derived from the service ID, so that it is unaffected by other services.
     pub(crate) name: String,
     pub(crate) front: Front,
     pub(crate) targets: Vec<IpAddr>,
     pub(crate) sticky: bool,
 }
 
-/// What clients connect to.
+/// The address that clients of a load balancer connect to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Front {
     Vip(IpAddr),
     Port {
-        /// Of the node; none: any.
+        /// Host address, or `None` for all addresses.
         address: Option<IpAddr>,
         protocol: Protocol,
         published: u16,
@@ -116,23 +121,25 @@ pub(crate) enum Front {
     },
 }
 
-/// The other nodes.
+/// Firewall inputs that describe the overlay peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Others {
-    /// This node's address as they know it.
+    /// This node's advertised address.
     pub(crate) own: Ipv4Addr,
-    /// Theirs, and the mark of the connections that come by each.
+    /// Address and conntrack mark of each peer.
     pub(crate) marks: Vec<(Ipv4Addr, u32)>,
-    /// Which container is on which of them.
+    /// Node address for each remote container address.
     pub(crate) homes: BTreeMap<IpAddr, Ipv4Addr>,
-    /// Silent ones, each with an address here that they may still lead another service's clients to.
+    /// Pairs of an unresponsive peer and a local address to which it may still forward another
+    /// service's clients.
     pub(crate) unheard: BTreeSet<(Ipv4Addr, IpAddr)>,
-    /// What they send to containers here is let in. Not while any login may have the port that it comes to.
+    /// Whether overlay packets are accepted. False while the VXLAN interface is down, because any
+    /// local user could then bind its port.
     pub(crate) are_heard: bool,
 }
 
 impl Family {
-    /// As netlink has it: `AF_INET` and `AF_INET6`.
+    /// Returns `AF_INET` or `AF_INET6`, for netlink messages.
     pub(crate) fn number(self) -> u8 {
         match self {
             Self::V4 => 2,
@@ -140,7 +147,7 @@ impl Family {
         }
     }
 
-    /// A network's address of this family that goes with one of it.
+    /// Returns the address in this family that corresponds to an IPv4 address of `network`.
     fn of(self, network: &Network, address: Ipv4Addr) -> Option<IpAddr> {
         match self {
             Self::V4 => Some(address.into()),
@@ -165,8 +172,8 @@ impl Family {
 }
 
 impl View {
-    /// Of each family that the host has; IPv4 always, and first. That of IPv6 is there without a network
-    /// that has it too: each link has addresses of its own, by which containers would reach the host.
+    /// Returns a model for each address family, IPv4 first. IPv6 is included even if no network
+    /// uses it, because containers could reach the host through link-local addresses.
     pub(crate) fn all(desired: &Desired, marks: &Marks, host: &Host) -> Vec<Self> {
         let desired = &desired.sorted();
         let is_closed = host.closed.get(&Family::V6).is_some_and(|closed| !closed.is_empty());
@@ -176,12 +183,12 @@ impl View {
         families.into_iter().flatten().map(view).collect()
     }
 
-    /// There is nothing to let pass, to lead somewhere or to keep out.
+    /// Returns whether no rules are needed.
     pub(crate) fn is_idle(&self) -> bool {
         self.networks.is_empty() && self.closed.is_empty() && !self.has_peers()
     }
 
-    /// There are nodes that believe this one.
+    /// Returns whether there are peers, which trust this node's overlay traffic.
     pub(crate) fn has_peers(&self) -> bool {
         self.others.as_ref().is_some_and(|others| !others.marks.is_empty())
     }
@@ -191,7 +198,7 @@ impl View {
             desired.networks.iter().map(|network| (network.id.as_str(), network)).collect();
         let address = |network: &str, address: Ipv4Addr| match networks.get(network) {
             Some(network) => family.of(network, address),
-            // One without a container here: nobody asks for its second addresses.
+            // The network has no local containers, so its IPv6 addresses are not needed.
             None => (family == Family::V4).then_some(address.into()),
         };
         let attachments = desired.containers.iter().flat_map(|container| &container.attachments);
@@ -238,7 +245,8 @@ impl View {
                 let name = format!("port_{}_{index}", service.id);
                 published(family, address, name, service, port)
             });
-            // Two of one front would make the kernel refuse the whole table: the first wins.
+            // The kernel rejects the whole table if a frontend is duplicated, so keep only the
+            // first.
             balanced.extend(
                 vips.chain(ports)
                     .filter(|one| !one.targets.is_empty() && fronts.insert(key_of(one.front))),
@@ -273,7 +281,7 @@ impl View {
         }
     }
 
-    /// The node's ports from which the rules lead on, at whatever address.
+    /// Returns the host ports that the rules forward, on any address.
     pub(crate) fn led_ports(&self) -> BTreeSet<(Protocol, u16)> {
         let port = |one: &Balanced| match one.front {
             Front::Port { protocol, published, .. } => Some((protocol, published)),
@@ -283,7 +291,8 @@ impl View {
     }
 }
 
-/// Of all of a service's containers, also those that take no connections yet: other nodes may hear of that first.
+/// Returns the ingress targets of all local containers. Includes containers that are not ready yet,
+/// because peers may learn of their readiness first.
 fn targets(
     desired: &Desired,
     address: impl Fn(&str, Ipv4Addr) -> Option<IpAddr>,
@@ -307,7 +316,8 @@ fn targets(
     targets
 }
 
-/// None where the rules have no part in it: the proxy serves what is of this node alone.
+/// Returns the load balancer for a published port, or `None` if the port is unallocated, served
+/// only by the proxy or bound to the other family.
 fn published(
     family: Family,
     address: impl Fn(&str, Ipv4Addr) -> Option<IpAddr>,
@@ -316,7 +326,7 @@ fn published(
     port: &PublishedPort,
 ) -> Option<Balanced> {
     let at = port.host_ip.filter(|ip| !ip.is_unspecified());
-    // `0.0.0.0` is every address that IPv4 has, `::` every one of IPv6.
+    // `0.0.0.0` covers only IPv4 and `::` only IPv6.
     let is_of_other = port.host_ip.is_some_and(|ip| !family.has(ip));
     if port.published == 0 || port.is_the_proxys() || is_of_other {
         return None;
@@ -335,7 +345,7 @@ fn published(
     })
 }
 
-/// Without the container's port, which clients do not ask for.
+/// Returns the frontend without its target port, for duplicate detection.
 fn key_of(front: Front) -> Front {
     match front {
         Front::Vip(_) => front,

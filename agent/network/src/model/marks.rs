@@ -1,17 +1,17 @@
-//! The numbers of the other nodes, and the marks of connections that are made of them.
+//! Assigns each peer a number, from which its conntrack mark is derived.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-/// Marks of connections have this and the node's number.
+/// Prefix of the overlay's conntrack marks. The low bits hold the peer number.
 pub(crate) const MARK: u32 = 0x5a10_0000;
 pub(crate) const MARK_MASK: u32 = 0xfff0_0000;
-/// Packets that a program of this node's sends to containers elsewhere have this mark on the packet that they
-/// are wrapped in. The kernel's wrapping keeps who has sent what is inside, so that one which a program has
-/// wrapped itself looks the same but for the mark. No routing rule is about it.
+/// Mark on encapsulated packets whose inner packet was sent by a host process. Encapsulation
+/// preserves the socket owner, so only this mark distinguishes them from VXLAN packets that a
+/// process has forged. No routing rule matches it.
 pub(crate) const WRAPPED: u32 = 0x5a20_0000;
 
-/// Each other node's number; kept in a file, as connections carry it.
+/// Peer numbers by node address. Persisted because existing connections carry them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Marks(BTreeMap<Ipv4Addr, u32>);
 
@@ -28,7 +28,7 @@ impl Marks {
         self.0.iter().map(|(address, number)| format!("{address} {number}\n")).collect()
     }
 
-    /// Numbers for these; none is given again while it is somebody's.
+    /// Drops removed peers and assigns unused numbers to new ones.
     pub(crate) fn follow(&mut self, peers: &BTreeSet<Ipv4Addr>) {
         self.0.retain(|address, _| peers.contains(address));
         let mut next = 1;
@@ -44,13 +44,13 @@ impl Marks {
         }
     }
 
-    /// The mark of each node's connections.
+    /// Iterates over the peers and their conntrack marks.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Ipv4Addr, u32)> {
         self.0.iter().map(|(address, number)| (*address, MARK | number))
     }
 }
 
-/// The conntrack zone of connections with that mark. With more nodes than there are zones some share one.
+/// Returns the conntrack zone for a mark. Zones are shared if there are more nodes than zones.
 pub(crate) fn zone(mark: u32) -> u16 {
     (mark & !MARK_MASK) as u16
 }
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_keeps_its_number_and_none_is_given_twice() {
+    fn peer_numbers_are_stable_and_unique() {
         let node = |last: u8| Ipv4Addr::new(10, 0, 0, last);
         let mut marks = Marks::default();
         marks.follow(&[node(1), node(2), node(3)].into());

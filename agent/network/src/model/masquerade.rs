@@ -1,9 +1,10 @@
-//! The ports that containers' connections leave a node by.
+//! Source port selection for masqueraded container connections.
 //!
-//! What comes back to such a port is the connection's, before any rule or socket is asked. A container that could leave by a
-//! port that somebody serves at would get what clients send there ("port shadow", CVE-2021-3773). So connections leave by
-//! a range where nobody does, with their own port where that is in it. Nor does a server take one for the node's root
-//! then, as those of NFS do with ports below 1024.
+//! Conntrack claims packets to a masquerade port before any rule or socket sees them. A container
+//! that obtained a listening port as its source port could therefore intercept client traffic
+//! ("port shadow", CVE-2021-3773). Connections are restricted to a range without listeners, and
+//! keep their own port if it is in that range. This also keeps containers off ports below 1024,
+//! which NFS servers trust as root.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -12,24 +13,24 @@ use std::ops::RangeInclusive;
 use crate::model::desired::{Desired, Protocol};
 use crate::model::firewall::{Balanced, Front};
 
-/// From where Linux picks ports for its programs, which services therefore avoid, to the last.
+/// Ports from the start of Linux's default ephemeral range upward. Servers usually avoid them.
 pub(crate) const EPHEMERAL: RangeInclusive<u16> = 32_768..=65_535;
-/// The conntrack label of a masqueraded connection whose server has answered the handshake.
+/// Conntrack label set on a masqueraded connection once the server has sent SYN-ACK.
 pub(crate) const AGREED: u8 = 115;
-/// Fewer are too few for a node's connections to one server.
+/// Minimum size of the port range. A smaller one would allow too few connections to one server.
 const FEWEST: usize = 1024;
 
-/// A node's, for one family of addresses.
+/// A node's masquerade port policy for one address family.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SourcePorts {
-    /// For all but the following.
+    /// Source port range for all flows except those in `own`.
     pub(crate) range: RangeInclusive<u16>,
-    /// Containers that alone are served at a UDP port of their own number. They send from it too, as SIP, STUN and
-    /// WireGuard want it.
+    /// Containers that are the only backend of a UDP port published under the same number. They
+    /// keep it as their source port, as SIP, STUN and WireGuard require.
     pub(crate) own: BTreeSet<(IpAddr, u16)>,
-    /// Published ports that connections may have left by before.
+    /// Published ports in the ephemeral range, which older flows may use as their source port.
     pub(crate) published: BTreeSet<(Protocol, u16)>,
-    /// All that a connection may have left by, one of the host's too.
+    /// All source ports that a container or host connection may use.
     pub(crate) possible: RangeInclusive<u16>,
 }
 
@@ -45,7 +46,8 @@ impl Default for SourcePorts {
 }
 
 impl SourcePorts {
-    /// `reserved`: where the host's own services are. `first_local`: from where its own connections leave.
+    /// Computes the policy. `reserved` lists the ports reserved for host services, and
+    /// `first_local` is the start of the host's ephemeral range.
     pub(crate) fn of(
         desired: &Desired,
         balanced: &[Balanced],
@@ -90,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_may_have_left_by_the_hosts_range_and_by_that_of_containers() {
+    fn possible_ports_cover_host_and_container_ranges() {
         let possible = |first| SourcePorts::of(&Desired::default(), &[], &[], first).possible;
         assert_eq!(
             [Some(1024), Some(50_000), None].map(possible),
@@ -99,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_leave_by_the_widest_range_where_nobody_serves() {
+    fn selects_widest_range_without_listeners() {
         for (served, expected) in [
             (vec![], 32_768..=65_535),
             (vec![0..=0, 80..=80, 32_769..=32_769, 32_768..=32_768], 32_770..=65_535),

@@ -1,11 +1,11 @@
-//! Names of what an engine makes on the host. They carry the instance, so that several agents on
-//! one machine never meet.
+//! Names of the engine's interfaces and tables. They include the instance, so that agents on the
+//! same host do not collide.
 
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};
 use std::net::Ipv4Addr;
 
-/// Names for one agent.
+/// Interface and table names for one agent instance.
 #[derive(Debug, Clone)]
 pub(crate) struct Names {
     instance: String,
@@ -18,7 +18,7 @@ impl Names {
         Self { instance: instance.to_owned(), tag }
     }
 
-    /// The nftables table.
+    /// Returns the name of the nftables table.
     pub(crate) fn table(&self) -> String {
         match self.instance.as_str() {
             "" => "shoal".to_owned(),
@@ -26,27 +26,28 @@ impl Names {
         }
     }
 
-    /// The device that holds the gateway addresses.
+    /// Returns the name of the anchor interface, which holds the gateway addresses.
     pub(crate) fn anchor(&self) -> String {
         format!("shoal-{}", self.tag)
     }
 
-    /// The VXLAN device.
+    /// Returns the name of the VXLAN interface.
     pub(crate) fn overlay(&self) -> String {
         format!("shoalvx-{}", self.tag)
     }
 
-    /// The host side of a container's interface; 14 characters of the 15 that there may be.
+    /// Returns the name of the host end of a container's veth pair. Uses 14 of the 15 allowed
+    /// characters.
     pub(crate) fn veth(&self, container: &str, network: &str) -> String {
         format!("sh{}{}", self.tag, hex(&(container, network), 10))
     }
 
-    /// What the names of the host sides of containers' interfaces match, as firewalls write it.
+    /// Returns a firewall wildcard that matches all of this instance's veth interfaces.
     pub(crate) fn veths(&self) -> String {
         format!("sh{}*", self.tag)
     }
 
-    /// Whether the device is one of this engine's.
+    /// Returns whether the interface belongs to this instance.
     pub(crate) fn is_own(&self, device: &str) -> bool {
         device == self.anchor()
             || device == self.overlay()
@@ -54,22 +55,22 @@ impl Names {
     }
 }
 
-/// Stable for one version of the standard library: names are read back from the state folder, not
-/// computed again.
+/// Returns a hash of `value` as hex digits. The hash is stable only within one Rust version, so
+/// interface names are read back from the state directory.
 fn hex(value: &(impl Hash + ?Sized), digits: usize) -> String {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     format!("{:016x}", hasher.finish())[..digits].to_owned()
 }
 
-/// A locally administered address made of the IPv4 one, as Docker does: unique where that is.
+/// Derives a locally administered MAC address from an IPv4 address, as Docker does.
 #[must_use]
 pub fn hardware_address(address: Ipv4Addr) -> [u8; 6] {
     let [a, b, c, d] = address.octets();
     [0x02, 0x42, a, b, c, d]
 }
 
-/// The hardware address that a node's wrapped frames are from, as rules spell it.
+/// Formats the source MAC address of a node's encapsulated frames for use in firewall rules.
 pub(crate) fn sender(node: Ipv4Addr) -> String {
     hardware_address(node).map(|byte| format!("{byte:02x}")).join(":")
 }

@@ -1,16 +1,16 @@
-//! Who always comes to the same endpoint: highest random weight (Thaler and Ravishankar, 1998). An
-//! endpoint that comes or goes moves its own share of the clients and no others, and all nodes agree.
+//! Sticky endpoint selection by rendezvous hashing (highest random weight; Thaler and Ravishankar,
+//! 1998). All nodes agree, and adding or removing an endpoint moves only that endpoint's clients.
 
 use std::fmt::Display;
 
-/// Which of the targets has that key; none of none.
+/// Returns the index of the target for `key`, or `None` if there are no targets.
 pub(crate) fn choose<T: Display>(key: impl Display, targets: &[T]) -> Option<usize> {
     let weight = |target: &T| hash(format!("{key}/{target}").as_bytes());
     let weights = targets.iter().map(weight).enumerate();
     weights.max_by_key(|(_, weight)| *weight).map(|(number, _)| number)
 }
 
-/// FNV-1a with a last mixing (murmur3's): the same on every node, whatever its version.
+/// Computes FNV-1a with the MurmurHash3 finalizer. Must be stable across nodes and versions.
 fn hash(bytes: &[u8]) -> u64 {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
     let mut hash = bytes.iter().fold(0xcbf2_9ce4_8422_2325, step);
@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_spread_and_stay_when_others_come_and_go() {
+    fn spreads_keys_and_moves_only_those_of_removed_target() {
         let four = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"];
         let chosen = |targets: &[&'static str]| -> Vec<&'static str> {
             (0..1000).map(|key| targets[choose(key, targets).unwrap()]).collect()

@@ -1,5 +1,5 @@
-//! What the kernel has of the ways to other nodes. systemd-networkd takes routing rules away that it has not made
-//! itself, each time that it starts (`ManageForeignRoutingPolicyRules` of networkd.conf(5)).
+//! Checks that the overlay's routes and routing rules still exist. systemd-networkd deletes foreign
+//! routing rules whenever it starts (`ManageForeignRoutingPolicyRules` in networkd.conf(5)).
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -12,16 +12,17 @@ use rtnetlink::{Handle, IpVersion, RouteMessageBuilder};
 use crate::error::NetworkError;
 use crate::model::firewall::Family;
 
-/// A part that somebody may take away by itself.
+/// A route or routing rule that other software may delete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Part {
-    /// By its priority and the mark that it is about.
+    /// A routing rule, identified by address family, priority and mark.
     Rule(Family, u32, Option<u32>),
-    /// By its table, none for the usual one, and where it leads; the unspecified address is everywhere.
+    /// A route, identified by table (`None` for main) and destination (unspecified for the default
+    /// route).
     Route(Option<u32>, IpAddr),
 }
 
-/// Whether all of these are there, the routes on that device.
+/// Returns whether all entries exist, with the routes on interface `index`.
 pub(super) async fn has(
     netlink: &Handle,
     index: u32,
@@ -31,7 +32,7 @@ pub(super) async fn has(
     let four = (Family::V4, IpVersion::V4, RouteMessageBuilder::<Ipv4Addr>::new().build());
     let six = (Family::V6, IpVersion::V6, RouteMessageBuilder::<Ipv6Addr>::new().build());
     for (family, version, filter) in [four, six] {
-        // A kernel without IPv6 has no list of it.
+        // Skip unused families, because the dump fails on a kernel without IPv6.
         let is_one = |part: &Part| match part {
             Part::Rule(of, ..) => *of == family,
             Part::Route(_, to) => family.has(*to),

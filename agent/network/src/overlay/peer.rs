@@ -1,5 +1,4 @@
-//! The other nodes in the kernel's tables: where each is, outside and inside, the routes to what is on
-//! it, and the way back for what came by it.
+//! Per-peer kernel state: FDB and neighbor entries, routes to remote containers, and return routes.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -20,21 +19,21 @@ use crate::model::firewall::Family;
 use crate::model::marks::{MARK, MARK_MASK};
 use crate::model::name;
 
-/// Before the host's own rules for what has a mark, whatever they are.
+/// Priority of the return path rules, ahead of the host's own mark-based rules.
 const RULE_PRIORITY: u32 = 5200;
-/// What has no mark goes past the rules of all nodes at once: there is one for each, and a look at each
-/// for every packet would cost more the more nodes there are.
+/// Priority of the rule that lets unmarked packets skip all per-peer rules, whose cost grows with
+/// the cluster.
 const PASSING_PRIORITY: u32 = RULE_PRIORITY - 1;
-/// Where it goes on, with the host's own rules.
+/// Priority at which unmarked packets resume with the host's rules.
 const PASSED_PRIORITY: u32 = RULE_PRIORITY + 99;
 
-/// Where the node is, outside and inside.
+/// Adds a peer's FDB entry and IPv4 neighbor entry.
 pub(super) async fn add_peer(
     netlink: &Handle,
     index: u32,
     peer: Ipv4Addr,
 ) -> Result<(), NetworkError> {
-    let what = || NetworkError::netlink(format!("learn of node {peer}"));
+    let what = || NetworkError::netlink(format!("add neighbor entries for node {peer}"));
     for entry in entries(netlink, index, peer) {
         entry.replace().execute().await.map_err(what())?;
     }
@@ -47,31 +46,32 @@ fn entries(netlink: &Handle, index: u32, peer: Ipv4Addr) -> [NeighbourAddRequest
     [outside.flags(NeighbourFlags::Own), neighbour(netlink, index, peer.into(), peer)]
 }
 
-/// Where it is inside for IPv6.
+/// Adds a peer's IPv6 neighbor entry.
 pub(super) async fn add_second(
     netlink: &Handle,
     index: u32,
     peer: Ipv4Addr,
 ) -> Result<(), NetworkError> {
     let entry = neighbour(netlink, index, link_address(peer).into(), peer);
-    let what = format!("learn of node {peer} for IPv6");
+    let what = format!("add the IPv6 neighbor entry for node {peer}");
     entry.replace().execute().await.map_err(NetworkError::netlink(what))
 }
 
-/// A node's address inside, of either family.
+/// Builds a permanent neighbor entry for a peer's inner address.
 fn neighbour(netlink: &Handle, index: u32, inner: IpAddr, peer: Ipv4Addr) -> NeighbourAddRequest {
     let mac = name::hardware_address(peer);
     let inside = netlink.neighbours().add(index, inner).link_layer_address(&mac);
     inside.state(NeighbourState::Permanent)
 }
 
-/// A node's IPv6 address on the VXLAN's link; nobody else's, as it is made of the IPv4 one.
+/// Derives a node's unique link-local IPv6 address on the overlay from its IPv4 address.
 pub(super) fn link_address(node: Ipv4Addr) -> Ipv6Addr {
     const PREFIX: u128 = 0xfe80_0000_0000_0000_5a10_0000_0000_0000;
     Ipv6Addr::from(PREFIX | u128::from(u32::from(node)))
 }
 
-/// What came by a node first goes back by it, at its address inside.
+/// Adds the rule and route that send replies with `mark` back through the peer with the inner
+/// address `node`.
 pub(super) async fn route_back(
     netlink: &Handle,
     index: u32,
@@ -79,7 +79,7 @@ pub(super) async fn route_back(
     mark: u32,
     size: Option<u32>,
 ) -> Result<(), NetworkError> {
-    let what = || NetworkError::netlink(format!("route replies by node {node}"));
+    let what = || NetworkError::netlink(format!("add a return route through node {node}"));
     let route = match node {
         IpAddr::V4(node) => RouteMessageBuilder::<Ipv4Addr>::new()
             .gateway(node)
@@ -107,12 +107,12 @@ pub(super) async fn route_back(
     }
 }
 
-/// For packets up to that size. Who sends larger ones by it is told so by the kernel, which looks at a locked size for
-/// IPv6 alone where it forwards.
+/// Sets a route's MTU, so that senders of larger packets get an ICMP error. The metric is locked
+/// because IPv6 forwarding ignores it otherwise.
 fn narrowed(mut route: RouteMessage, size: Option<u32>) -> RouteMessage {
     /// `1 << RTAX_MTU` of linux/rtnetlink.h.
     const SIZE: u32 = 1 << 2;
-    /// Every link takes as much (RFC 8200, section 5).
+    /// Minimum IPv6 MTU (RFC 8200, section 5).
     const LEAST: u32 = 1280;
     let is_six = route.header.address_family == AddressFamily::Inet6;
     if let Some(size) = size.map(|size| if is_six { size.max(LEAST) } else { size }) {
@@ -122,7 +122,7 @@ fn narrowed(mut route: RouteMessage, size: Option<u32>) -> RouteMessage {
     route
 }
 
-/// What [`route_back`] makes.
+/// Returns the entries that [`route_back`] creates.
 pub(super) fn ways_back(family: Family, mark: u32) -> [Part; 2] {
     let everywhere = match family {
         Family::V4 => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
@@ -131,13 +131,13 @@ pub(super) fn ways_back(family: Family, mark: u32) -> [Part; 2] {
     [Part::Rule(family, RULE_PRIORITY, Some(mark)), Part::Route(Some(mark), everywhere)]
 }
 
-/// What [`pass_unmarked`] makes.
+/// Returns the entries that [`pass_unmarked`] creates.
 pub(super) fn ways_past(family: Family) -> [Part; 2] {
     let passing = Part::Rule(family, PASSING_PRIORITY, Some(MARK));
     [passing, Part::Rule(family, PASSED_PRIORITY, None)]
 }
 
-/// Leads what has no mark past the rules that [`route_back`] makes.
+/// Adds rules that let unmarked packets skip the rules from [`route_back`].
 pub(super) async fn pass_unmarked(
     netlink: &Handle,
     version: &IpVersion,
@@ -157,15 +157,16 @@ pub(super) async fn pass_unmarked(
     for one in done {
         match one {
             Err(error) if link::exists_already(&error) => {}
-            other => other.map_err(NetworkError::netlink("lead packets past routing rules"))?,
+            other => other.map_err(NetworkError::netlink("add the routing rules for unmarked packets"))?,
         }
     }
     Ok(())
 }
 
-/// Takes away the rules that [`pass_unmarked`] and [`route_back`] have made: each packet of the host's comes by them.
+/// Deletes the rules from [`pass_unmarked`] and [`route_back`], which every packet on the host
+/// traverses.
 pub(super) async fn forget_rules(netlink: &Handle) -> Result<(), NetworkError> {
-    let what = || NetworkError::netlink("take away a routing rule");
+    let what = || NetworkError::netlink("delete a routing rule");
     let own = [PASSING_PRIORITY, RULE_PRIORITY, PASSED_PRIORITY].map(RuleAttribute::Priority);
     for version in [IpVersion::V4, IpVersion::V6] {
         let mut list = netlink.rule().get(version).execute();
@@ -187,15 +188,15 @@ pub(super) async fn forget_peer(
     for mut entry in entries(netlink, index, peer).into_iter().chain([six]) {
         match netlink.neighbours().del(entry.message_mut().clone()).execute().await {
             Err(error) if link::is_missing(&error) => {}
-            other => other.map_err(NetworkError::netlink(format!("forget node {peer}")))?,
+            other => other.map_err(NetworkError::netlink(format!("delete neighbor entries for node {peer}")))?,
         }
     }
     Ok(())
 }
 
-/// Takes away what [`route_back`] has made.
+/// Deletes the rules and routes that [`route_back`] created for `mark`.
 pub(super) async fn forget_way_back(netlink: &Handle, mark: u32) -> Result<(), NetworkError> {
-    let what = || NetworkError::netlink("take away a routing rule");
+    let what = || NetworkError::netlink("delete a routing rule");
     for version in [IpVersion::V4, IpVersion::V6] {
         let mut list = netlink.rule().get(version).execute();
         while let Some(message) = list.try_next().await.map_err(what())? {
@@ -222,7 +223,7 @@ pub(super) async fn add_route(
                 .gateway(node)
                 .output_interface(index)
                 .onlink();
-            // For the host's own packets: their replies find the way back by this node's address.
+            // Send host traffic from this node's address so that replies can be routed back.
             if let Some(source) = source {
                 route = route.pref_source(source);
             }
@@ -235,7 +236,7 @@ pub(super) async fn add_route(
             .onlink()
             .build(),
     };
-    let what = format!("route to {address} on node {node}");
+    let what = format!("add a route to {address} on node {node}");
     link::add_route(netlink, narrowed(route, size)).await.map_err(NetworkError::netlink(what))
 }
 
@@ -257,16 +258,17 @@ pub(super) async fn forget_route(
     delete_route(netlink, route).await
 }
 
-/// Fine when it is not there: its container came to this node, or somebody was faster.
+/// Deletes a route if it exists. It may already be gone, for example if its address moved to this
+/// node.
 async fn delete_route(netlink: &Handle, route: RouteMessage) -> Result<(), NetworkError> {
     match netlink.route().del(route).execute().await {
         Err(error) if link::is_missing(&error) => Ok(()),
-        other => other.map_err(NetworkError::netlink("take a route to another node away")),
+        other => other.map_err(NetworkError::netlink("delete a route to another node")),
     }
 }
 
-/// The routes that an engine before this one has made. Their nodes don't matter: each that is wanted
-/// is made again.
+/// Returns the container routes from a previous run. Their next hops are placeholders, so every
+/// desired route is rewritten.
 pub(super) async fn routes(
     netlink: &Handle,
     index: u32,

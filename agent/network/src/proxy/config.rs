@@ -1,5 +1,5 @@
-//! What the agent tells the proxy's process. Both are copies of one program: one of another version is told
-//! nothing but to hand its sockets over and to finish.
+//! Configuration sent from the agent to the proxy. Both run the same binary, so the format need not
+//! be stable. A proxy of another version is only asked to hand over its sockets and drain.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use super::published_ports::Choice;
 use super::sockets::{Socket, SocketId};
 
-/// All that the process goes by.
+/// The complete proxy configuration.
 #[derive(Default)]
 pub(super) struct Config {
-    /// Grows with each change; 0 before the first.
+    /// Generation number, incremented on each change. 0 before the first configuration.
     pub(super) number: u64,
     /// [`crate::proxy::dns::Names`], encoded.
     pub(super) names: Arc<[u8]>,
@@ -21,19 +21,19 @@ pub(super) struct Config {
     pub(super) sockets: Vec<Socket>,
 }
 
-/// What clients connect to.
+/// Configuration of the proxy's listeners.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Fronts {
-    /// All that listen, and what for.
+    /// The role of each listening socket.
     pub(super) sockets: BTreeMap<SocketId, Role>,
-    /// Some lead to containers of other nodes.
+    /// Whether any port forwards to a container on another node.
     pub(super) leads_elsewhere: bool,
-    /// What the names of the devices of this node's containers begin with.
+    /// Name prefix of the local containers' veth interfaces.
     pub(super) devices: String,
 }
 
-/// What a socket is for.
+/// The purpose of a listening socket.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Role {
@@ -42,7 +42,7 @@ pub(super) enum Role {
 }
 
 pub(super) fn encoded(what: &impl Serialize) -> Arc<[u8]> {
-    serde_json::to_vec(what).expect("texts, numbers and addresses all have a form in JSON").into()
+    serde_json::to_vec(what).expect("the proxy configuration is serializable as JSON").into()
 }
 
 #[cfg(test)]
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_encoded_is_read_and_what_is_unknown_is_refused() {
+    fn round_trips_and_rejects_unknown_fields() {
         let choice = Choice {
             endpoints: vec!["10.0.0.2:80".parse().unwrap()],
             sticky: true,

@@ -1,4 +1,4 @@
-//! The agent's connection with one process of the proxy's.
+//! The agent's control connection to a proxy process.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -25,17 +25,18 @@ pub(super) struct Link {
     stream: UnixStream,
     process: Process,
     since: Instant,
-    /// What it knows.
+    /// The sockets already sent to the proxy. The next fields hold the last configuration sent.
     sockets: BTreeSet<SocketId>,
     names: Arc<[u8]>,
     fronts: Arc<[u8]>,
 }
 
 impl Link {
-    /// With the process that an agent before this one has left.
+    /// Connects to the proxy left by a previous agent.
     ///
     /// # Errors
-    /// There is none, or it no longer listens.
+    ///
+    /// Returns an error if there is no such process or it no longer accepts connections.
     pub(super) fn find(dir: &Path) -> io::Result<Self> {
         let process = pid_file::list(dir).pop().ok_or(io::ErrorKind::NotFound)?;
         Self::with(process, dir)
@@ -55,12 +56,12 @@ impl Link {
         })
     }
 
-    /// With a new process. Whoever looks for one finds this from now on.
+    /// Spawns a new proxy, records it as the current one and connects to it.
     pub(super) fn start(setup: &Setup, version: &str) -> io::Result<Self> {
         let listener = listen(&setup.dir)?;
         let mut child = Command::new(&setup.program)
             .arg0(NAME)
-            // For people, who see it in `ps`.
+            // Unused by the proxy. Identifies it in `ps` output.
             .arg(&setup.dir)
             .env_clear()
             .current_dir("/")
@@ -71,13 +72,14 @@ impl Link {
         let recorded = || {
             let pid = child.id().ok_or(io::ErrorKind::NotFound)?;
             let process = Process::of(pid, version)?;
-            // Before it is told anything: one that nobody knows of ends by itself while it has nothing to do.
+            // Record the process before configuring it. An unconfigured proxy exits by itself, so
+            // none can leak.
             pid_file::add(&setup.dir, &process)?;
             Self::with(process, &setup.dir)
         };
         let link = recorded();
         if link.is_err() {
-            // It has ended, or does now.
+            // The process may already have exited.
             let _ = child.start_kill();
         }
         tokio::spawn(report(child));
@@ -92,7 +94,7 @@ impl Link {
         self.since.elapsed()
     }
 
-    /// Once more all that it listens on.
+    /// Fetches duplicates of all of the proxy's listening sockets.
     pub(super) async fn take_sockets(&mut self) -> io::Result<Vec<OwnedFd>> {
         protocol::send(&mut self.stream, HAND_OVER, &[]).await?;
         let mut sockets = Vec::new();
@@ -109,14 +111,14 @@ impl Link {
         }
     }
 
-    /// Tells what it does not know yet. It goes by that on the return.
+    /// Sends the changed parts of `config` and waits until the proxy has applied them.
     pub(super) async fn tell(&mut self, config: &Config) -> io::Result<()> {
         for socket in &config.sockets {
             if self.sockets.insert(socket.id()) {
                 protocol::send_socket(&self.stream, socket).await?;
             }
         }
-        // First: who connects to a new gateway is to be known.
+        // Send the DNS records first, so that clients of a new gateway are already known.
         if self.names != config.names {
             self.ask(NAMES, &config.names).await?;
             self.names = Arc::clone(&config.names);
@@ -129,7 +131,7 @@ impl Link {
         Ok(())
     }
 
-    /// It listens no more on the return, and ends with what clients have open by it.
+    /// Makes the proxy stop listening. It exits once its client connections have closed.
     pub(super) async fn finish(&mut self) -> io::Result<()> {
         self.ask(FINISH, &[]).await
     }
@@ -142,7 +144,7 @@ impl Link {
         }
     }
 
-    /// Returns when the process has gone. It says nothing unless it is asked.
+    /// Waits for the proxy to exit. It never sends unsolicited data, so readability means EOF.
     pub(super) async fn ended(&self) {
         while self.stream.readable().await.is_ok() {
             match self.stream.try_read(&mut [0]) {
@@ -157,19 +159,19 @@ impl Link {
     }
 }
 
-/// Says why a process has ended, while this agent is there to hear it.
+/// Reaps the proxy and logs its stderr if it failed.
 async fn report(child: Child) {
     match child.wait_with_output().await {
         Ok(output) if output.status.success() => {}
         Ok(output) => {
             let said = String::from_utf8_lossy(&output.stderr);
-            tracing::warn!(status = %output.status, "a process of the proxy's has ended: {}", said.trim());
+            tracing::warn!(status = %output.status, "proxy process failed: {}", said.trim());
         }
-        Err(error) => tracing::warn!(%error, "nothing is known of a process of the proxy's"),
+        Err(error) => tracing::warn!(%error, "cannot wait for the proxy process"),
     }
 }
 
-/// In the place of the one before, which is never missing.
+/// Binds a new control socket and atomically replaces the previous one.
 fn listen(dir: &Path) -> io::Result<UnixListener> {
     let new = dir.join("socket.new");
     match fs::remove_file(&new) {
@@ -182,7 +184,8 @@ fn listen(dir: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// A socket's path may have 107 bytes; one through an open folder is always short enough.
+/// Returns a path to `name` through /proc/self/fd, which always fits the 107-byte limit for socket
+/// paths.
 fn short_path(dir: &Path, name: &str) -> io::Result<(File, PathBuf)> {
     let handle = File::open(dir)?;
     let path = PathBuf::from(format!("/proc/self/fd/{}/{name}", handle.as_raw_fd()));

@@ -1,6 +1,8 @@
-//! DNS for containers, in the proxy's process: the names of their networks from what the node was told,
-//! everything else from the host's resolvers. They are asked at each network's gateway address; the
-//! firewall leads port 53 there, so that nothing on the host is in the way.
+//! Embedded DNS server for containers, running in the proxy process.
+//!
+//! Names on container networks are resolved from the desired state. Other queries are forwarded to
+//! the host's resolvers. The server listens on each network's gateway address, and the firewall
+//! redirects port 53 to it to avoid conflicts with a DNS server on the host.
 
 mod answer;
 mod cache;
@@ -39,25 +41,26 @@ use send_batch::{LateReplies, Replies};
 use worker_thread::Apart;
 use zone::Zones;
 
-/// A TCP client may be quiet, or leave its answers unread, for this long (RFC 7766, section 6.2.3: a few
-/// seconds).
+/// Time after which a TCP client that is idle or not reading responses is disconnected (RFC 7766,
+/// section 6.2.3).
 const TCP_IDLE: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_millis(200);
-/// Before the next look at a socket that has failed.
+/// Delay before reading from a socket again after an error.
 const PAUSE: Duration = Duration::from_millis(10);
-/// What questions under way may have of the process's files: one part in as many, and this at the most. Where
-/// the resolvers are silent, each question may take one, and a port of the host's, for seconds.
+/// In-flight queries may use the file descriptor limit divided by this value, up to `MOST`. If the
+/// resolvers are unresponsive, each query can hold a descriptor and a host port for seconds.
 const PART: usize = 8;
 const MOST: usize = 4096;
-/// What one client may have of what the others leave of that, so that they are answered.
+/// Divisor that limits each client to a fraction of the descriptors not used by others, to prevent
+/// starvation.
 const PART_OF_ONE: usize = 8;
 
-/// What answers are made of.
+/// DNS records and upstream configuration.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Names {
     zones: Zones,
-    /// Where the host's resolvers stand.
+    /// Path to the host's resolv.conf.
     resolv_conf: PathBuf,
 }
 
@@ -67,21 +70,21 @@ impl Names {
     }
 }
 
-/// The servers of a node.
+/// The node's DNS server.
 pub(crate) struct Dns {
     thread: Apart,
     names: watch::Sender<Arc<Names>>,
     source: Source,
 }
 
-/// What a server answers from.
+/// State shared by all DNS listeners.
 #[derive(Clone)]
 struct Source {
     names: watch::Receiver<Arc<Names>>,
     forwarder: Arc<Forwarder>,
     files: Arc<Share<IpAddr>>,
     pace: Arc<Mutex<Pace>>,
-    /// Room for those that are being answered: all sockets are of one thread.
+    /// Receive buffers. All sockets share them because they are served on one thread.
     questions: Arc<Mutex<Arrivals>>,
 }
 
@@ -91,7 +94,7 @@ impl Source {
         Self { names, forwarder, files: Arc::new(files), pace, questions }
     }
 
-    /// Takes in some of the questions that have come to a socket, and answers them. Whether there may be more.
+    /// Receives and handles one batch of queries. Returns whether more may be pending.
     fn answer_some(&self, late: &Arc<LateReplies>) -> io::Result<bool> {
         let mut questions = locked(&self.questions);
         let has_more = questions.receive(&late.socket)?;
@@ -115,8 +118,11 @@ fn locked<T>(what: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Dns {
+    /// Starts the DNS worker thread.
+    ///
     /// # Errors
-    /// There is no thread for them.
+    ///
+    /// Returns an error if the thread cannot be started.
     pub(crate) fn new() -> io::Result<Self> {
         let (names, told) = watch::channel(Arc::default());
         let files = MOST.min(fd_quota::limit() / PART);
@@ -124,16 +130,16 @@ impl Dns {
         Ok(Self { thread: Apart::start()?, names, source })
     }
 
-    /// Answers from these from now on.
+    /// Replaces the DNS records and upstream configuration.
     pub(crate) fn know(&self, mut names: Names) {
         names.zones.follow(&self.names.borrow().zones);
         self.names.send_replace(Arc::new(names));
     }
 
-    /// Answers what comes to a listening socket, until the task is aborted.
+    /// Spawns a task that serves queries on a listening socket until it is aborted.
     pub(crate) fn serve(&self, socket: OwnedFd) -> io::Result<JoinHandle<()>> {
         let thread = &self.thread.handle;
-        // The socket is to be that thread's.
+        // Register the socket with the worker thread's runtime.
         let _entered = thread.enter();
         let source = self.source.clone();
         Ok(match socket_type(&socket)? {
@@ -144,33 +150,33 @@ impl Dns {
         })
     }
 
-    /// Whether no question is under way.
+    /// Returns whether no queries are in flight.
     pub(crate) fn is_quiet(&self) -> bool {
         self.source.files.is_whole()
     }
 }
 
-/// What the node knows itself is answered at once, in the order of the questions; only those that somebody
-/// else is to be asked wait beside each other. Wherever this waits none is left that was taken in: it may end there.
+/// Serves queries on a UDP socket. Local names are answered inline and in order, and forwarded
+/// queries run concurrently. Cancel safe: no received query is left unhandled at an await point.
 async fn serve_udp(socket: UdpSocket, source: Source) {
     let late = Arc::new(LateReplies::new(socket));
     loop {
         let come = late.socket.readable().await;
         match come.and_then(|()| source.answer_some(&late)) {
-            // Connections, others' questions and answers to them come in between.
+            // Let TCP connections, other sockets and forwarded queries make progress.
             Ok(true) => tokio::task::yield_now().await,
             Ok(false) => {}
             Err(error) => {
-                // One that is a client's is gone with the next look, any other would come at once again.
-                tracing::debug!(%error, "can't take in questions");
+                // Errors caused by a client are transient, but others would cause a busy loop.
+                tracing::debug!(%error, "cannot receive DNS queries");
                 tokio::time::sleep(PAUSE).await;
             }
         }
     }
 }
 
-/// At once: a question that was taken in is answered, also when another process takes over just then. None where
-/// somebody else is asked first, or nothing is to be said.
+/// Handles one UDP query synchronously, so that it is not lost during a handover to another
+/// process. Returns `None` if the query is forwarded or ignored.
 fn answer_datagram(
     late: &Arc<LateReplies>,
     query: &[u8],
@@ -204,7 +210,7 @@ async fn serve_tcp(listener: TcpListener, source: Source) {
             tokio::time::sleep(RETRY).await;
             continue;
         };
-        // One for the client, and one for whom its question is handed to.
+        // One descriptor for the client and one for the upstream resolver.
         let Some(own) = source.files.take(client.ip(), 2) else { continue };
         let served = serve_stream(stream, client, source.clone(), TCP_IDLE);
         tokio::spawn(async move {
@@ -214,7 +220,7 @@ async fn serve_tcp(listener: TcpListener, source: Source) {
     }
 }
 
-/// Messages with two bytes of length before each (RFC 1035, section 4.2.2).
+/// Serves a TCP connection. Each message has a two-byte length prefix (RFC 1035, section 4.2.2).
 async fn serve_stream(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     client: SocketAddr,
@@ -237,12 +243,12 @@ async fn serve_stream(
         if !matches!(written, Ok(Ok(()))) {
             return;
         }
-        // One who has many questions ready is no more than one among those who ask.
+        // Keep a client that pipelines queries from starving the others.
         tokio::task::yield_now().await;
     }
 }
 
-/// The response to a query over TCP; none for what is no query.
+/// Returns the response to a TCP query, or `None` if the message is not a query.
 async fn respond(source: &Source, client: SocketAddr, query: &[u8]) -> Option<Vec<u8>> {
     let names = source.names.borrow().clone();
     match answer::answer(&names.zones, client.ip(), query, false) {
@@ -252,7 +258,7 @@ async fn respond(source: &Source, client: SocketAddr, query: &[u8]) -> Option<Ve
     }
 }
 
-/// What the resolvers of the client or of the host say.
+/// Forwards a query to the client's configured resolvers, or to the host's by default.
 async fn forward(
     source: &Source,
     names: &Names,
@@ -260,7 +266,7 @@ async fn forward(
     query: &[u8],
     datagram: bool,
 ) -> Option<Vec<u8>> {
-    // Of one without a way out those that are inside.
+    // For a client without external connectivity, this returns only internal resolvers.
     let own = names.zones.resolvers(client.ip());
     if own.is_empty() && !names.zones.has_way_out(client.ip()) {
         return answer::no_such_name(query);
@@ -292,20 +298,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_leaves_its_answers_unread_is_left() {
-        // Of an answer, this has no room for more than the beginning.
+    async fn disconnects_client_that_does_not_read() {
+        // The buffer is too small for a whole response.
         let (mut client, server) = tokio::io::duplex(8);
         let (client_at, idle) = (([10, 1, 0, 9], 1).into(), Duration::from_millis(50));
         let served = tokio::spawn(serve_stream(server, client_at, source(Names::default()), idle));
         let question = question(1);
         client.write_u16(question.len() as u16).await.unwrap();
         client.write_all(&question).await.unwrap();
-        timeout(Duration::from_secs(20), served).await.expect("it is waited for").unwrap();
+        timeout(Duration::from_secs(20), served).await.expect("the client should be disconnected").unwrap();
     }
 
-    /// Nothing else of the process's runs here: the test has its only thread.
+    /// The test blocks the only thread of the main runtime.
     #[tokio::test]
-    async fn questions_are_answered_beside_all_other_work() {
+    async fn responds_while_main_runtime_is_blocked() {
         let dns = Dns::new().unwrap();
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         socket.set_nonblocking(true).unwrap();
@@ -318,8 +324,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_with_too_many_questions_is_refused_and_the_others_are_not() {
-        // Resolvers have port 53, for which one must be root.
+    async fn limits_inflight_queries_per_client() {
+        // Binding port 53 requires root.
         let Ok(silent) = UdpSocket::bind("127.7.7.7:53").await else { return };
         let folder = tempfile::tempdir().unwrap();
         let resolv_conf = folder.path().join("resolv.conf");
@@ -342,7 +348,7 @@ mod tests {
         let greedy = UdpSocket::bind("127.0.0.2:0").await.unwrap();
         let mut buffer = [0; 512];
         let mut refused = 0;
-        // Until there is a socket, nobody answers.
+        // Retry until the server responds.
         while refused == 0 {
             for number in 0..50 {
                 let _ = greedy.send_to(&question(number), address).await;
@@ -362,7 +368,7 @@ mod tests {
         assert_eq!(asked, 10);
         let other = UdpSocket::bind("127.0.0.3:0").await.unwrap();
         other.send_to(&question(99), address).await.unwrap();
-        timeout(patience, silent.recv_from(&mut buffer)).await.expect("it is not asked").unwrap();
+        timeout(patience, silent.recv_from(&mut buffer)).await.expect("the query should be forwarded").unwrap();
         served.abort();
     }
 }

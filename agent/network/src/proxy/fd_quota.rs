@@ -1,13 +1,13 @@
-//! What strangers may have of the proxy's open files. Each connection and each question takes some while it
-//! lasts; who would take more than a share is refused, so that there are always files for the next.
+//! File descriptor quotas for untrusted clients of the proxy. Connections and queries over quota
+//! are rejected, so that descriptors remain available for other clients.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// A number of files that many use. Each may have one part in so many of what the others leave: however many
-/// are greedy, something remains for the next.
+/// A shared pool of file descriptors. Each key may use a fixed fraction of what the other keys
+/// leave free, so greedy users cannot exhaust the pool.
 pub(crate) struct Share<K> {
     all: usize,
     part: usize,
@@ -20,7 +20,7 @@ struct Taken<K> {
     by: BTreeMap<K, usize>,
 }
 
-/// Files that are taken until this is dropped.
+/// A reservation of file descriptors, released on drop.
 pub(crate) struct Files<K: Ord> {
     by: K,
     count: usize,
@@ -33,7 +33,7 @@ impl<K: Ord + Copy> Share<K> {
         Self { all, part, taken: Arc::new(Mutex::new(taken)) }
     }
 
-    /// None when it would be too much.
+    /// Reserves `count` descriptors for a key. Returns `None` if that would exceed its quota.
     pub(crate) fn take(&self, by: K, count: usize) -> Option<Files<K>> {
         let mut taken = locked(&self.taken);
         let before = taken.by.get(&by).copied().unwrap_or_default();
@@ -47,7 +47,7 @@ impl<K: Ord + Copy> Share<K> {
         Some(Files { by, count, taken: Arc::clone(&self.taken) })
     }
 
-    /// Whether nobody has any.
+    /// Returns whether no descriptors are reserved.
     pub(crate) fn is_whole(&self) -> bool {
         locked(&self.taken).all == 0
     }
@@ -70,8 +70,8 @@ fn locked<K>(taken: &Mutex<Taken<K>>) -> MutexGuard<'_, Taken<K>> {
     taken.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// How many files this process may have open. The lower limit that a shell sets is for programs that use
-/// select(2); it is raised as far as it goes.
+/// Raises the soft RLIMIT_NOFILE to the hard limit and returns the effective limit. The low default
+/// only matters for select(2).
 pub(crate) fn limit() -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
@@ -84,14 +84,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_has_more_than_a_share_and_something_is_left_for_the_next() {
+    fn limits_each_key_and_leaves_capacity_for_others() {
         let share = Share::new(16, 2);
         let first = share.take('a', 5).unwrap();
         let second = share.take('a', 3).unwrap();
-        assert!(share.take('a', 1).is_none(), "more than its own");
+        assert!(share.take('a', 1).is_none(), "exceeds the key's quota");
         let other = share.take('b', 4).unwrap();
         assert!(share.take('b', 1).is_none(), "more than half of what is left");
-        assert!(share.take('c', 2).is_some(), "two greedy ones have not all");
+        assert!(share.take('c', 2).is_some(), "two greedy users must not exhaust the pool");
         drop((first, second));
         assert!(share.take('b', 4).is_some());
         assert!(share.take('a', 6).is_some());

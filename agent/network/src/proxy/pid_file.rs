@@ -1,5 +1,5 @@
-//! Which processes serve for this agent, for the next one: `PID START VERSION` a line, in their folder. The last
-//! listens; those before it finish what clients have open by them.
+//! PID file through which a restarted agent finds its proxy processes. Each line is
+//! `PID START VERSION`. The last process is listening, and earlier ones are draining.
 
 use std::fs;
 use std::io;
@@ -15,22 +15,23 @@ use tokio::time::{sleep, timeout};
 use super::OWN_PROGRAM;
 
 const FILE: &str = "processes";
-/// For the kernel to take a killed process apart.
+/// How long to wait for a killed process to exit.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// One of them. Its number may come to mean another process, which has another start.
+/// A proxy process. The start time guards against PID reuse.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Process {
     pid: Pid,
-    /// In the kernel's ticks since the host's start.
+    /// Start time in clock ticks since boot.
     start: u64,
-    /// The program that it is a copy of.
+    /// Identity of the process's executable.
     pub(super) version: String,
 }
 
-/// Tells programs apart: a file that was replaced is another, whatever is in it.
+/// Returns an identity for the running executable, from its file metadata. A replaced file counts
+/// as a new version regardless of its content.
 pub(super) fn own_version() -> io::Result<String> {
     let file = fs::metadata(OWN_PROGRAM)?;
     let (changed, part) = (file.mtime(), file.mtime_nsec());
@@ -38,7 +39,7 @@ pub(super) fn own_version() -> io::Result<String> {
 }
 
 impl Process {
-    /// One that runs.
+    /// Identifies a running process.
     pub(super) fn of(pid: u32, version: &str) -> io::Result<Self> {
         let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
         let pid = pid.ok_or(io::ErrorKind::InvalidInput)?;
@@ -56,14 +57,14 @@ impl Process {
         format!("{} {} {}\n", self.pid.as_raw_nonzero(), self.start, self.version)
     }
 
-    /// None when it has ended.
+    /// Opens a pidfd for the process. Returns `None` if it has exited.
     fn handle(&self) -> Option<OwnedFd> {
         let handle = pidfd_open(self.pid, PidfdFlags::empty()).ok()?;
-        // Of whoever has the number now; looked at after it can't change any more.
+        // Check the start time after opening the pidfd, to avoid a race with PID reuse.
         (start(self.pid) == Some(self.start)).then_some(handle)
     }
 
-    /// Kills it, and waits until it is gone. Fine when it is.
+    /// Kills the process, if it is running, and waits for it to exit.
     pub(super) async fn end(&self) {
         let Some(handle) = self.handle() else { return };
         let killed = pidfd_send_signal(&handle, Signal::KILL);
@@ -74,22 +75,22 @@ impl Process {
         };
         if timeout(PATIENCE, ended).await.is_err() {
             let pid = self.pid.as_raw_nonzero();
-            tracing::warn!(pid, error = ?killed.err(), "a process of the proxy's does not end");
+            tracing::warn!(pid, error = ?killed.err(), "proxy process did not exit after SIGKILL");
         }
     }
 }
 
-/// When a process has begun; none for one that has ended, also before somebody has reaped it (proc_pid_stat(5)).
+/// Returns a process's start time (proc_pid_stat(5)), or `None` if it has exited or is a zombie.
 fn start(pid: Pid) -> Option<u64> {
     let text = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())).ok()?;
-    // Its name, in brackets, may have spaces and brackets.
+    // The command name, in parentheses, may itself contain spaces and parentheses.
     let mut fields = text.rsplit_once(')')?.1.split_ascii_whitespace();
     let state = fields.next()?;
     let start = fields.nth(18)?.parse().ok()?;
     (!matches!(state, "Z" | "X")).then_some(start)
 }
 
-/// Those that run.
+/// Returns the recorded processes that are still running.
 pub(super) fn list(dir: &Path) -> Vec<Process> {
     let text = fs::read_to_string(dir.join(FILE)).unwrap_or_default();
     let all = text.lines().filter_map(Process::parse);
@@ -102,7 +103,7 @@ pub(super) fn add(dir: &Path, process: &Process) -> io::Result<()> {
     atomic::replace_unsynced(&dir.join(FILE), text)
 }
 
-/// Kills all of them.
+/// Kills all recorded processes.
 pub(super) async fn end_all(dir: &Path) {
     for process in list(dir) {
         process.end().await;
@@ -114,18 +115,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_the_same_process_is_found_and_ended() {
+    async fn ignores_reused_pid() {
         let dir = tempfile::tempdir().unwrap();
         let mut child = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
         let process = Process::of(child.id(), "v1").unwrap();
         let other = Process { start: process.start + 1, ..process.clone() };
         add(dir.path(), &other).unwrap();
-        assert!(list(dir.path()).is_empty(), "its number is another's by now");
+        assert!(list(dir.path()).is_empty(), "the PID belongs to another process");
         other.end().await;
         add(dir.path(), &process).unwrap();
         assert_eq!(list(dir.path()), [process]);
         end_all(dir.path()).await;
-        assert!(list(dir.path()).is_empty(), "not reaped yet, and ended all the same");
+        assert!(list(dir.path()).is_empty(), "a zombie counts as exited");
         assert!(!child.wait().unwrap().success());
     }
 }

@@ -1,5 +1,5 @@
-//! What the process may do. It reads what containers and strangers send: should one of them take it over, there is
-//! nothing of the host's that it could change, and no program that could.
+//! Drops the proxy's privileges. The proxy parses untrusted input from containers and external
+//! clients, so a compromised proxy must not be able to modify the host or execute programs.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -7,33 +7,35 @@ use std::io;
 use rustix::process::{Gid, Uid};
 use rustix::thread::{set_no_new_privs, set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
-/// A group that nobody else is: neither Debian (policy, 9.2.2) nor systemd (UIDS-GIDS) gives it out, and it is there
-/// also where only the lowest 65536 are.
+/// GID and fallback UID of the proxy. Neither Debian (policy 9.2.2) nor systemd (UIDS-GIDS)
+/// allocates it, and it exists even if only 65536 IDs are mapped.
 const OWN: u32 = 65_530;
-/// Nobody gives out numbers that begin so, whatever the last bits are (systemd: UIDS-GIDS).
+/// Start of a UID range that is never allocated (systemd's UIDS-GIDS).
 const UNUSED: u32 = 0x7000_0000;
 const LAST_BITS: u32 = 27;
 
-/// The system calls that it makes, as a profile of Docker's. It starts no programs, makes no namespaces, and has
-/// sockets of IP alone, beside those for its agent and for the kernel's list of devices. What it lacks it is told
-/// the kernel has not, which libraries know how to go on without.
+/// The proxy's seccomp profile, in Docker's format. It forbids exec and namespace creation, and
+/// allows only IP, Unix and netlink sockets. Other system calls fail with ENOSYS, which libraries
+/// handle gracefully.
 const CALLS: &str = include_str!("seccomp.json");
 
-/// Another one each time, which no container has by chance. One may find it out and take it, and so use up what the kernel
-/// counts for it: pages of pipes, descriptors on their way through sockets.
+/// Returns a random unallocated UID, so that no container shares it by accident. A container that
+/// discovers and assumes it can exhaust per-user limits such as pipe pages and in-flight
+/// descriptors.
 pub(super) fn unknown_user() -> Uid {
     let random = RandomState::new().hash_one(0) as u32;
     Uid::from_raw(UNUSED | (random >> (u32::BITS - LAST_BITS)))
 }
 
-/// For the only thread that there is; those that come later are like it. The capabilities go with the user
-/// (capabilities(7)), and nobody else of that user may look into the process (`PR_SET_DUMPABLE` of prctl(2)).
+/// Switches to an unprivileged user and applies seccomp. Must be called while the process has a
+/// single thread. Changing the UID clears all capabilities (capabilities(7)) and blocks ptrace by
+/// the same user (`PR_SET_DUMPABLE` in prctl(2)).
 pub(super) fn leave(confine: impl FnOnce(&str) -> io::Result<()>) -> io::Result<()> {
     let group = Gid::from_raw(OWN);
     set_thread_groups(&[])?;
     set_thread_res_gid(group, group, group)?;
     let become_user = |user: Uid| set_thread_res_uid(user, user, user);
-    // A host that is a container itself may have only the lowest.
+    // If the host is itself a container, only low UIDs may be mapped.
     become_user(unknown_user()).or_else(|_| become_user(Uid::from_raw(OWN)))?;
     set_no_new_privs(true)?;
     confine(CALLS)

@@ -1,4 +1,4 @@
-//! The process's own side. It goes by what the last agent has told it, whether one is there or not.
+//! The proxy process. It keeps serving its last configuration while the agent is stopped.
 
 use std::collections::BTreeMap;
 use std::ffi::CStr;
@@ -21,38 +21,38 @@ use super::sockets::{SocketId, id};
 use super::{NAME, privileges};
 use crate::proxy::dns::Dns;
 
-/// Between two looks whether there is anything left to serve, while there is no agent.
+/// Interval between checks for whether anything is left to serve, while no agent is connected.
 const LOOK: Duration = Duration::from_secs(10);
-/// Between two looks whether clients have all ended.
+/// Interval between checks for whether all clients have disconnected.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Must come first in `main`: when this process was started to be the proxy, is that and does not return. `confine`
-/// puts a seccomp profile in Docker's form in force.
+/// Runs the proxy and exits if this process was started as the proxy, and returns otherwise. Must
+/// be called first in `main`. `confine` applies a seccomp profile in Docker's format.
 pub fn run_if_proxy(confine: fn(&str) -> io::Result<()>) {
     if std::env::args_os().next().is_none_or(|name| name != NAME) {
         return;
     }
     let ended = prepare(confine).and_then(run);
     if let Err(error) = &ended {
-        // To the agent that has started it, if that is there still.
+        // The parent agent logs stderr, if it is still running.
         let _ = writeln!(io::stderr(), "{error}");
     }
     std::process::exit(ended.is_err().into())
 }
 
-/// Leaves what it was started with, but for the socket that agents come to.
+/// Detaches from the agent, drops privileges and returns the control socket.
 fn prepare(confine: fn(&str) -> io::Result<()>) -> io::Result<StdUnixListener> {
-    // Whatever the agent or its libraries leave open is not for a process that outlives it.
+    // Close descriptors leaked by the agent or its libraries, because the proxy outlives it.
     let open = fs::read_dir("/proc/self/fd")?.flatten();
     let open = open.filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok());
     for inherited in open.filter(|number| *number > 2).collect::<Vec<_>>() {
-        // The folder's own has gone by now.
+        // The descriptor used to list the directory is already closed.
         let _ = nix::unistd::close(inherited);
     }
     let agents = StdUnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
     nix::unistd::dup2_stdin(File::open("/dev/null")?)?;
     agents.set_nonblocking(true)?;
-    // Signals to the agent's terminal are not for it. It leads no session yet.
+    // Detach from the agent's terminal and its signals. The process is not a session leader yet.
     let _ = rustix::process::setsid();
     rustix::thread::set_name(c"shoal-proxy")?;
     privileges::leave(confine)?;
@@ -60,12 +60,13 @@ fn prepare(confine: fn(&str) -> io::Result<()>) -> io::Result<StdUnixListener> {
 }
 
 fn run(agents: StdUnixListener) -> io::Result<()> {
-    // One thread: the kernel moves the bytes. Names have another one.
+    // One thread is enough because the kernel splices the data. DNS has its own thread.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async { serve(UnixListener::from_std(agents)?).await })
 }
 
-/// Until an agent says that another process takes over, or there is neither an agent nor anything to serve.
+/// Serves until an agent requests a drain, or until there is neither an agent nor anything to
+/// serve.
 async fn serve(agents: UnixListener) -> io::Result<()> {
     let mut served = Served::new()?;
     loop {
@@ -74,7 +75,7 @@ async fn serve(agents: UnixListener) -> io::Result<()> {
                 if served.follow(&mut agent).await.is_ok() {
                     break;
                 }
-                // It has gone, maybe in the middle of a word.
+                // The agent disconnected, possibly in the middle of an update.
                 served.handed.clear();
             }
             Ok(Err(_)) => sleep(PAUSE).await,
@@ -90,7 +91,7 @@ async fn serve(agents: UnixListener) -> io::Result<()> {
 struct Served {
     dns: Dns,
     ports: Published,
-    /// Sockets that have come and of which is not known yet what they are for.
+    /// Received sockets that have not been assigned a role yet.
     handed: BTreeMap<SocketId, OwnedFd>,
     listening: BTreeMap<SocketId, Listening>,
     leads_elsewhere: bool,
@@ -98,7 +99,7 @@ struct Served {
 }
 
 struct Listening {
-    /// Once more, for the next process.
+    /// A duplicate of the socket, for handover to the next process.
     socket: OwnedFd,
     is_port: bool,
     task: JoinHandle<()>,
@@ -116,8 +117,8 @@ impl Served {
         })
     }
 
-    /// Does what an agent says. Returns when that is to finish; an error when the agent has gone, or what it says
-    /// makes no sense.
+    /// Handles an agent's requests until it requests a drain. Returns an error if the agent
+    /// disconnects or sends an invalid frame.
     async fn follow(&mut self, agent: &mut UnixStream) -> io::Result<()> {
         loop {
             let frame = protocol::receive(agent).await?;
@@ -135,7 +136,7 @@ impl Served {
                 (FRONTS, _) => self.listen(serde_json::from_slice(&frame.payload)?).await?,
                 (FINISH, _) => {
                     self.listen_no_more().await;
-                    // Whoever has asked may not wait for it.
+                    // The agent may not wait for the response.
                     let _ = protocol::send(agent, OK, &[]).await;
                     return Ok(());
                 }
@@ -145,7 +146,7 @@ impl Served {
         }
     }
 
-    /// Listens on these sockets and no others.
+    /// Starts serving the configured sockets and closes all others.
     async fn listen(&mut self, fronts: Fronts) -> io::Result<()> {
         let Fronts { sockets, leads_elsewhere, devices } = fronts;
         (self.leads_elsewhere, self.devices) = (leads_elsewhere, devices);
@@ -179,23 +180,24 @@ impl Served {
                 continue;
             }
             listening.task.abort();
-            // The port is free when the agent hears of it.
+            // The port must be free before the agent gets the acknowledgement.
             let _ = listening.task.await;
         }
     }
 
-    /// No container is here whose packets it serves, and no port leads to others. Without an agent none comes.
+    /// Returns whether there are neither local containers nor remote backends. None can appear
+    /// without an agent.
     fn is_over(&self) -> bool {
         let is_own = |name: &CStr| name.to_bytes().starts_with(self.devices.as_bytes());
         let is_told = !self.devices.is_empty();
-        // Where nobody can say, there may be some.
+        // If the interfaces cannot be listed, assume that containers exist.
         let has_containers =
             || if_nameindex().map_or(true, |all| all.iter().any(|one| is_own(one.name())));
         !(self.leads_elsewhere || is_told && has_containers())
     }
 
-    /// Another process has the same sockets, and takes what comes from now on. Questions that were taken in here are
-    /// answered first: this one may end at once.
+    /// Stops accepting, so that the new process gets all traffic on the shared sockets. DNS queries
+    /// already received are handled first, because this process may exit immediately.
     async fn listen_no_more(&mut self) {
         self.ports.finish();
         for listening in std::mem::take(&mut self.listening).into_values() {
@@ -206,7 +208,7 @@ impl Served {
         }
     }
 
-    /// Until clients have all ended.
+    /// Waits until all queries and connections have finished.
     async fn finish(self) {
         while !self.dns.is_quiet() || !self.ports.is_quiet() {
             sleep(PAUSE).await;
@@ -224,7 +226,7 @@ mod tests {
     use crate::proxy::config::encoded;
     use crate::proxy::published_ports::Choice;
 
-    /// An agent at a process of its own.
+    /// Starts a proxy task and returns a control connection to it.
     async fn start() -> (UnixStream, JoinHandle<io::Result<()>>, tempfile::TempDir) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("socket");
@@ -252,7 +254,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_next_process_takes_over_and_what_clients_have_open_goes_on() {
+    async fn handover_preserves_open_connections() {
         let endpoint = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let to = endpoint.local_addr().unwrap();
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
@@ -274,12 +276,12 @@ mod tests {
             client.write_all(b"a").await.unwrap();
             assert_eq!(server.read_u8().await.unwrap(), b'a');
         }
-        assert!(!served.is_finished(), "a client has something open");
+        assert!(!served.is_finished(), "a client connection is still open");
         drop((client, server));
-        timeout(Duration::from_secs(20), served).await.expect("it stays").unwrap().unwrap();
+        timeout(Duration::from_secs(20), served).await.expect("the old proxy should exit").unwrap().unwrap();
         assert!(!next.is_finished());
 
-        // Closed on the answer.
+        // The socket is closed by the time of the response.
         drop(sockets);
         ask(&mut next_agent, FRONTS, &encoded(&Fronts::default())).await;
         assert!(TcpStream::connect(address).is_err());

@@ -1,6 +1,9 @@
-//! Between the agent and the proxy's process, over a unix socket: a kind, a length of four bytes, the payload, as
-//! shims have it. A listening socket comes with a frame of its own (`SCM_RIGHTS`). Every version knows
-//! [`HAND_OVER`], [`FINISH`] and their answers, which never change; the rest only copies of one program say.
+//! Control protocol between the agent and the proxy, over a Unix socket.
+//!
+//! As in the shim protocol, a frame is a type byte, a four-byte length and a payload. Each
+//! listening socket is passed in its own frame (`SCM_RIGHTS`). [`HAND_OVER`], [`FINISH`] and their
+//! responses are stable across versions. Other frames are exchanged only between identical
+//! binaries.
 
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -13,13 +16,13 @@ use rustix::net::{
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
 
-/// The answer to everything but a socket.
+/// Success response to every frame except [`SOCKET`].
 pub(super) const OK: u8 = 0;
-/// A listening socket comes with this.
+/// Frame that carries a listening socket.
 pub(super) const SOCKET: u8 = b'S';
-/// Asks for all sockets that it listens on. They come before the answer.
+/// Request for all listening sockets. They are sent before the response.
 pub(super) const HAND_OVER: u8 = b'H';
-/// It is to listen no more, and to end with what clients have open by it.
+/// Request to stop listening and to exit once all client connections have closed.
 pub(super) const FINISH: u8 = b'F';
 /// Payload: [`crate::proxy::dns::Names`].
 pub(super) const NAMES: u8 = b'N';
@@ -27,7 +30,7 @@ pub(super) const NAMES: u8 = b'N';
 pub(super) const FRONTS: u8 = b'P';
 
 const HEAD: usize = 5;
-/// No cluster has names for more; in bytes.
+/// Maximum payload size in bytes, well above any cluster's DNS configuration.
 const MOST: u32 = 256 << 20;
 
 #[derive(Debug)]
@@ -44,7 +47,8 @@ fn head(kind: u8, length: u32) -> [u8; HEAD] {
 
 pub(super) async fn send(stream: &mut UnixStream, kind: u8, payload: &[u8]) -> io::Result<()> {
     let length = u32::try_from(payload.len()).map_err(io::Error::other)?;
-    // By itself, so that it is read by itself: one read past it would lose a socket that comes next.
+    // The header is written and read separately, because reading past it could discard a socket
+    // that follows.
     stream.write_all(&head(kind, length)).await?;
     stream.write_all(payload).await
 }
@@ -64,7 +68,7 @@ pub(super) async fn send_socket(stream: &UnixStream, socket: impl AsFd) -> io::R
     }
 }
 
-/// The next one; an error when the other side has gone.
+/// Reads the next frame. Returns an error if the peer has disconnected.
 pub(super) async fn receive(stream: &mut UnixStream) -> io::Result<Frame> {
     let shared: &UnixStream = stream;
     let (head, socket) = shared.async_io(Interest::READABLE, || receive_head(shared)).await?;
@@ -103,7 +107,7 @@ mod tests {
     use crate::proxy::sockets::id;
 
     #[tokio::test]
-    async fn frames_and_sockets_come_as_they_were_sent() {
+    async fn round_trips_frames_and_sockets() {
         let (mut one, mut other) = UnixStream::pair().unwrap();
         let sockets = [(); 3].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
         let large = vec![7; 1 << 20];
@@ -131,7 +135,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_no_frame_is_refused() {
+    async fn rejects_malformed_frames() {
         for bytes in [&[NAMES, 0xff, 0xff, 0xff, 0xff][..], &[NAMES, 1]] {
             let (mut one, mut other) = UnixStream::pair().unwrap();
             one.write_all(bytes).await.unwrap();

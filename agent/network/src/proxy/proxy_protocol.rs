@@ -1,5 +1,5 @@
-//! What tells an endpoint who its client is: the PROXY protocol, version 2
-//! (haproxy's proxy-protocol.txt, section 2.2).
+//! PROXY protocol version 2 headers, which pass the client address to a backend (HAProxy's
+//! proxy-protocol.txt, section 2.2).
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
@@ -9,7 +9,7 @@ const VERSION_AND_COMMAND: u8 = 0x21;
 const TCP4: u8 = 0x11;
 const TCP6: u8 = 0x21;
 
-/// What comes before a connection's first byte: the client's address, and the one that it came to.
+/// Encodes the header for a connection from `client` to the local address `own`.
 pub(super) fn header(client: SocketAddr, own: SocketAddr) -> Vec<u8> {
     let (family, addresses) = match (client.ip().to_canonical(), own.ip().to_canonical()) {
         (IpAddr::V4(client), IpAddr::V4(own)) => (TCP4, [client.octets(), own.octets()].concat()),
@@ -44,7 +44,7 @@ mod tests {
         &[0x0d, 0x0a, 0x0d, 0x0a, 0x00, 0x0d, 0x0a, 0x51, 0x55, 0x49, 0x54, 0x0a];
 
     #[test]
-    fn four_bytes_of_an_address_are_tcp4() {
+    fn encodes_ipv4_as_tcp4() {
         let header = of("192.0.2.7:50000", "198.51.100.1:443");
         let (signature, rest) = header.split_at(12);
         assert_eq!(signature, SIGNATURE);
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn sixteen_bytes_of_an_address_are_tcp6() {
+    fn encodes_ipv6_as_tcp6() {
         let header = of("[2001:db8::7]:50000", "[2001:db8::1]:443");
         let (signature, rest) = header.split_at(12);
         assert_eq!(signature, SIGNATURE);
@@ -65,9 +65,9 @@ mod tests {
         assert_eq!(rest, wanted);
     }
 
-    /// One socket serves both families; its IPv4 clients have addresses of this kind.
+    /// IPv4 clients of a dual-stack socket have IPv4-mapped addresses.
     #[test]
-    fn an_ipv4_address_inside_an_ipv6_one_is_tcp4() {
+    fn encodes_ipv4_mapped_as_tcp4() {
         let mapped = of("[::ffff:192.0.2.7]:50000", "[::ffff:198.51.100.1]:443");
         assert_eq!(mapped, of("192.0.2.7:50000", "198.51.100.1:443"));
     }

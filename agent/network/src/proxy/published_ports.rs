@@ -1,4 +1,4 @@
-//! Published ports as the process serves them.
+//! Serves published ports in the proxy process.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,17 +19,18 @@ use super::{tcp, udp};
 use crate::model::session_affinity;
 use crate::proxy::fd_quota::{self, Share};
 
-/// Where each open port leads.
+/// Backends of each listening socket.
 pub(super) type Targets = BTreeMap<SocketId, Arc<Choice>>;
 
-/// What all published ports may have of the process's files, as one part in as many.
+/// Published ports may use the process's file descriptor limit divided by this value.
 const PART: usize = 2;
-/// What one port may have of what the others leave of that, so that they go on.
+/// Divisor that limits each port to a fraction of the descriptors not used by other ports, to
+/// prevent starvation.
 const PART_OF_ONE: usize = 2;
 
 pub(super) type Files = fd_quota::Files<SocketId>;
 
-/// A port's share of the process's files.
+/// A port's file descriptor quota.
 #[derive(Clone)]
 pub(super) struct PortFiles {
     share: Arc<Share<SocketId>>,
@@ -47,18 +48,19 @@ impl PortFiles {
     }
 }
 
-/// Endpoints of a port.
+/// The backends of a published port.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Choice {
     pub(super) endpoints: Vec<SocketAddr>,
     pub(super) sticky: bool,
-    /// They are told who the client is.
+    /// Whether to send a PROXY protocol header to the backend.
     pub(super) proxy_protocol: bool,
 }
 
 impl Choice {
-    /// In the order to try them: from the next, or from the one that the client's address has.
+    /// Returns the backends in the order to try them, starting at the round-robin position or at
+    /// the client's sticky backend.
     pub(super) fn order(&self, client: IpAddr, turn: usize) -> Vec<SocketAddr> {
         let mut order = self.endpoints.clone();
         let first = match self.sticky {
@@ -74,16 +76,16 @@ impl Choice {
     }
 }
 
-/// All that are open.
+/// State shared by all published ports.
 pub(super) struct Published {
     targets: watch::Sender<Targets>,
     files: Arc<Share<SocketId>>,
     finishing: watch::Sender<bool>,
 }
 
-/// Returns when another process takes what comes.
+/// Waits until the proxy starts draining.
 pub(super) async fn told_to_finish(finishing: &mut watch::Receiver<bool>) {
-    // The other side is there as long as the process.
+    // The sender lives as long as the process.
     let _ = finishing.wait_for(|is_finishing| *is_finishing).await;
 }
 
@@ -95,7 +97,7 @@ impl Published {
         Self { targets, files, finishing }
     }
 
-    /// New connections go there from now on.
+    /// Replaces the backends used for new connections.
     pub(super) fn lead(&self, targets: Targets) {
         self.targets.send_replace(targets);
     }
@@ -117,12 +119,12 @@ impl Published {
         }))
     }
 
-    /// Takes nothing new. What clients have open goes on.
+    /// Stops accepting new clients. Existing connections continue.
     pub(super) fn finish(&self) {
         self.finishing.send_replace(true);
     }
 
-    /// Whether clients have nothing open.
+    /// Returns whether no client connections remain.
     pub(super) fn is_quiet(&self) -> bool {
         self.files.is_whole()
     }

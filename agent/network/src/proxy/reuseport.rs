@@ -1,5 +1,5 @@
-//! Which of several sockets at one address a packet comes to: that of its sender. The kernel asks a small program, which
-//! they have together (`SO_ATTACH_REUSEPORT_CBPF` of socket(7)).
+//! Selects a socket in a `SO_REUSEPORT` group by source address, using a classic BPF program
+//! (`SO_ATTACH_REUSEPORT_CBPF` in socket(7)).
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,8 +9,8 @@ use nix::libc::{self, sock_filter, sock_fprog};
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::SetStruct;
 
-/// The last four bytes of the sender's address, from the beginning of the packet's header (RFC 791, section 3.1; RFC
-/// 8200, section 3).
+/// Offsets of the last four source address bytes in the IP header (RFC 791, section 3.1; RFC 8200,
+/// section 3).
 const SENDER: i32 = 12;
 const SENDER6: i32 = 20;
 
@@ -25,8 +25,8 @@ nix::setsockopt_impl!(
     SetStruct<'_, sock_fprog>
 );
 
-/// For a socket that is bound, and with it for all that are bound to the same: packets come to the `count` after the
-/// first.
+/// Attaches the steering program to a bound socket's group. Packets go to the sockets with indices
+/// `1..=count`.
 pub(super) fn by_sender(socket: impl AsFd, address: SocketAddr, count: u8) -> io::Result<()> {
     let step = |code: u32, k: u32| sock_filter { code: code as u16, jt: 0, jf: 0, k };
     let sender = libc::SKF_NET_OFF + if address.is_ipv4() { SENDER } else { SENDER6 };

@@ -1,4 +1,5 @@
-//! The listening sockets. The agent opens them, which takes rights that the process has not, and both hold each.
+//! The proxy's listening sockets. The agent opens them because the proxy lacks the privileges, and
+//! both processes keep a copy.
 
 mod queues;
 
@@ -18,23 +19,23 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, getsockname, lis
 use crate::model::DNS_PORT;
 use crate::model::desired::{OwnPort, Protocol};
 
-/// Connections that wait to be accepted; the kernel's own limit is lower on most hosts (somaxconn).
+/// Listen backlog. The kernel caps it at somaxconn.
 const BACKLOG: i32 = 4096;
-/// How many ports are tried for names where somebody else has the usual one. The kernel knows of each whether it is free
-/// for TCP, and not for UDP too.
+/// Number of fallback DNS ports to try. A port that the kernel picks as free for TCP may still be
+/// in use for UDP.
 const TRIES: usize = 100;
 
-/// The kernel's number of a socket (its inode): the same in each process that has it.
+/// A socket's inode number, which identifies it across processes.
 pub(super) type SocketId = u64;
 
-/// Where a socket listens.
+/// Protocol and address of a listening socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place {
     protocol: Protocol,
     address: SocketAddr,
-    /// On all addresses of IPv6, and on those of IPv4 too.
+    /// Whether this is a dual-stack wildcard socket.
     is_dual: bool,
-    /// Of several at one address.
+    /// Index among the sockets that share this address.
     queue: u8,
 }
 
@@ -44,7 +45,7 @@ impl fmt::Display for Place {
     }
 }
 
-/// One that listens. Clones are the same.
+/// A listening socket. Clones share the descriptor.
 #[derive(Debug, Clone)]
 pub(super) struct Socket {
     id: SocketId,
@@ -76,18 +77,18 @@ impl Place {
         Self { protocol, address: address.into(), is_dual: false, queue: 0 }
     }
 
-    /// The sockets for names at an address.
+    /// Returns the keys of all DNS sockets at `address`.
     pub(super) fn for_names(address: SocketAddr) -> impl Iterator<Item = Self> {
         let queue = move |queue| Self { queue, ..Self::at(Protocol::Udp, address) };
         (0..queues::COUNT).map(queue).chain([Self::at(Protocol::Tcp, address)])
     }
 
-    /// Whether it is at that port, of whatever address.
+    /// Returns whether the protocol and port match, regardless of the IP address.
     pub(super) fn is_port(self, protocol: Protocol, port: u16) -> bool {
         (self.protocol, self.address.port()) == (protocol, port)
     }
 
-    /// The port as others are told of it.
+    /// Returns the protocol, port and host address.
     pub(super) fn port(self) -> OwnPort {
         let at = (!self.is_dual).then(|| self.address.ip());
         (self.protocol, self.address.port(), at)
@@ -128,7 +129,7 @@ impl Place {
         }
         prepare(&socket)?;
         if is_stream {
-            // What clients of an earlier one have open is not in the way.
+            // Allow binding while connections from a previous listener still exist.
             set_socket_reuseaddr(&socket, true)?;
         }
         bind(&socket, &self.address)?;
@@ -139,12 +140,13 @@ impl Place {
     }
 }
 
-/// All that are open.
+/// All open listening sockets.
 #[derive(Default)]
 pub(super) struct Sockets(BTreeMap<Place, Socket>);
 
 impl Sockets {
-    /// What a process of an earlier agent's has handed over. What is none of these is closed.
+    /// Adopts the sockets handed over by a previous agent's proxy. Unrecognized descriptors are
+    /// closed.
     pub(super) fn take_over(left: Vec<OwnedFd>) -> Self {
         let known = |file: OwnedFd| Some((Place::of(&file).ok()?, Socket::new(file).ok()?));
         let mut sockets = Self::default();
@@ -165,14 +167,14 @@ impl Sockets {
         self.0.contains_key(place)
     }
 
-    /// Closes the others; whether there were any.
+    /// Closes the sockets that `is_used` rejects. Returns whether any were closed.
     pub(super) fn retain(&mut self, is_used: impl Fn(&Place) -> bool) -> bool {
         let before = self.0.len();
         self.0.retain(|place, _| is_used(place));
         self.0.len() < before
     }
 
-    /// At all addresses of the host, of one family, or at one address. Fine when it is open already.
+    /// Listens on `address`, or on all addresses if it is `None`. Reuses an existing socket.
     pub(super) fn listen(
         &mut self,
         protocol: Protocol,
@@ -187,16 +189,18 @@ impl Sockets {
         let both = Place { is_dual: true, ..six };
         match self.open(both, || both.listen(|_| Ok(()))) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => Err(error),
-            // The host has IPv4 alone.
+            // The host has no IPv6.
             Err(_) => self.listen(protocol, Some(Ipv4Addr::UNSPECIFIED.into()), port),
             Ok(()) => Ok(both),
         }
     }
 
-    /// At a gateway's address, which may be there only a moment later; returns the port. Fine when they are open already.
+    /// Opens the DNS sockets on a gateway address, which need not be assigned yet, and returns
+    /// their port. Reuses existing sockets.
     ///
-    /// It is another than the usual where somebody has that: a container on the host's network can take it at addresses
-    /// that are still to come, or at all, and would be asked for names.
+    /// Falls back to another port if the default is in use. A container on the host network could
+    /// otherwise intercept DNS queries by binding the port first, on a future gateway address or on
+    /// the wildcard address.
     pub(super) fn listen_for_names(&mut self, gateway: IpAddr) -> io::Result<u16> {
         if let Some(port) = self.port_for_names(gateway) {
             return Ok(port);
@@ -208,7 +212,7 @@ impl Sockets {
                     io::ErrorKind::AddrInUse | io::ErrorKind::PermissionDenied
                 ) =>
             {
-                // Rather one that no login can have.
+                // Prefer a privileged port, which local users cannot bind.
                 let mut others = (DNS_PORT + 1..).take(TRIES).chain([0; TRIES]);
                 let free = others.find_map(|port| self.open_for_names(gateway, port).ok());
                 free.ok_or(error)
@@ -221,11 +225,11 @@ impl Sockets {
         let first = Place::at(Protocol::Udp, (gateway, 0));
         let last = Place { queue: u8::MAX, ..Place::at(Protocol::Udp, (gateway, u16::MAX)) };
         let mut there = self.0.range(first..=last).map(|(place, _)| place);
-        // Published ports have one socket.
+        // Only DNS uses several sockets per address.
         there.find(|place| place.queue > 0).map(|place| place.address.port())
     }
 
-    /// All of one open together, or none. Port 0 is one that nobody has.
+    /// Opens all DNS sockets of a gateway, or none on error. Port 0 selects a free port.
     fn open_for_names(&mut self, gateway: IpAddr, port: u16) -> io::Result<u16> {
         let place = Place::at(Protocol::Tcp, (gateway, port));
         let stream = place.listen(|socket| place.prepare_for_names(socket))?;
@@ -254,13 +258,13 @@ mod tests {
 
     use super::*;
 
-    /// A port that is free at all addresses.
+    /// Returns a port that is free on all addresses.
     fn free() -> u16 {
         TcpListener::bind("[::]:0").unwrap().local_addr().unwrap().port()
     }
 
     #[test]
-    fn each_family_is_open_by_itself_or_both_are() {
+    fn listens_on_one_or_both_families() {
         let any = |four: bool| match four {
             true => IpAddr::from(Ipv4Addr::UNSPECIFIED),
             false => Ipv6Addr::UNSPECIFIED.into(),
@@ -278,13 +282,13 @@ mod tests {
         }
     }
 
-    /// As a container on the host's network does before there is the gateway.
+    /// Simulates a container on the host network that binds the port before the gateway exists.
     #[test]
-    fn names_have_another_port_where_somebody_has_theirs() {
+    fn dns_falls_back_when_port_is_in_use() {
         if !rustix::process::geteuid().is_root() {
             return assert!(
                 std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(),
-                "it lacks root"
+                "this test requires root"
             );
         }
         let [one, other] = [1, 2].map(|last| IpAddr::from([127, 9, 7, last]));
@@ -293,11 +297,11 @@ mod tests {
         let mut sockets = Sockets::default();
         for gateway in [one, other] {
             let port = sockets.listen_for_names(gateway).unwrap();
-            assert!(port != DNS_PORT && port < 1024, "no login has it: {port}");
+            assert!(port != DNS_PORT && port < 1024, "expected another privileged port: {port}");
             assert!(Place::for_names((gateway, port).into()).all(|place| sockets.has(&place)));
             TcpStream::connect((gateway, port)).unwrap();
         }
-        // They stay where they are as long as they are open.
+        // The fallback port is kept for as long as its sockets are open.
         drop((datagrams, connections));
         assert_ne!(sockets.listen_for_names(one).unwrap(), DNS_PORT);
         sockets.retain(|_| false);
@@ -305,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn who_takes_sockets_over_knows_where_they_listen() {
+    fn adopted_sockets_keep_their_addresses() {
         let port = free();
         let mut sockets = Sockets::default();
         let place = sockets.listen(Protocol::Tcp, None, port).unwrap();
@@ -318,7 +322,7 @@ mod tests {
         };
         assert_eq!(all(&taken), all(&sockets));
         drop(sockets);
-        assert_eq!(taken.listen(Protocol::Tcp, None, port).unwrap(), place, "it is open already");
+        assert_eq!(taken.listen(Protocol::Tcp, None, port).unwrap(), place, "the socket should be reused");
         assert_eq!(taken.listen_for_names(gateway).unwrap(), for_names);
         taken.retain(|place| place.address.ip() == gateway);
         assert!(TcpStream::connect(("127.0.0.1", port)).is_err());

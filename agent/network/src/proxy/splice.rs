@@ -1,5 +1,5 @@
-//! Bytes both ways between two sockets, without copying them here: splice(2) moves them from one to
-//! the other by a pipe. A direction has a pipe while bytes come; one that is quiet holds none.
+//! Zero-copy bidirectional TCP forwarding with splice(2). Each direction holds a pipe only while
+//! data is flowing.
 
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, OwnedFd};
@@ -20,21 +20,24 @@ use tokio::time::timeout;
 
 use super::published_ports::{Files, PortFiles};
 
-/// What a pipe holds unless told otherwise (pipe(7)).
+/// Default pipe capacity in bytes (pipe(7)).
 const PIPE: usize = 65_536;
-/// How long a pipe waits for more: questions and answers in turn need not make one each.
+/// How long an idle pipe is kept, so that request-response traffic does not create one per message.
 const KEPT: Duration = Duration::from_secs(1);
-/// What is copied at once where no pipe is to be had.
+/// Buffer size in bytes for copying when no pipe is available.
 const BUFFER: usize = 16_384;
-/// How long the rest of a connection may be quiet once one side has ended: as long as the kernel remembers
-/// one that the rules lead (nf_conntrack_tcp_timeout_fin_wait). The other side may never end.
+/// Idle timeout for a half-closed connection, whose other side may never close. Matches
+/// nf_conntrack_tcp_timeout_fin_wait, which applies to DNAT connections.
 pub(super) const HALF_CLOSED: Duration = Duration::from_secs(120);
 
-/// Returns when both sides have ended what they send and each was told that the other has.
+/// Forwards data in both directions until both sides have sent EOF and each EOF has been
+/// propagated.
 ///
 /// # Errors
-/// One has broken off, or one has ended and nothing has come from the other for as long as `patience`. The
-/// other direction is given up as well; but what `other` has sent before it went is passed on.
+///
+/// Returns an error if either side fails, or if a half-closed connection is idle for `patience`.
+/// Both directions are then abandoned, but data that `other` sent before closing is still
+/// delivered.
 pub(super) async fn both_ways(
     one: &mut TcpStream,
     other: &mut TcpStream,
@@ -55,7 +58,8 @@ pub(super) async fn both_ways(
         };
         match sent.as_ref().map_err(io::Error::kind) {
             Ok(()) => back.await,
-            // The other has gone, and its last answer may be on its way. To close a socket with something unread resets it.
+            // The backend closed, but its last response may be in flight. Drain the client, because
+            // closing a socket with unread data sends a reset.
             Err(ErrorKind::ConnectionAborted | ErrorKind::BrokenPipe) => {
                 let mut nowhere = tokio::io::sink();
                 tokio::select! {
@@ -73,10 +77,10 @@ pub(super) async fn both_ways(
     }
 }
 
-/// What has become of a connection.
+/// Activity of a connection, for the half-close timeout.
 #[derive(Default)]
 struct News {
-    /// Times that something was passed on.
+    /// Number of completed transfers.
     moves: AtomicU64,
     one_has_ended: Notify,
 }
@@ -102,19 +106,19 @@ async fn one_way(
 ) -> io::Result<()> {
     let passed = pass_on(source, &mut to, files, news).await;
     news.one_has_ended.notify_one();
-    // Aborted: its container has ended.
+    // An aborted connection means that the container exited.
     if passed.as_ref().err().is_none_or(|error| error.kind() == ErrorKind::ConnectionAborted) {
         until_sent(to.as_ref()).await?;
     }
     passed?;
     match to.shutdown().await {
-        // It is over already, and what it has sent may still have to be passed on.
+        // The peer has already closed, but its data may still need forwarding.
         Err(error) if error.kind() == ErrorKind::NotConnected => Ok(()),
         done => done,
     }
 }
 
-/// Ends with the source.
+/// Forwards data until the source reaches EOF.
 async fn pass_on(
     source: &TcpStream,
     to: &mut WriteHalf<'_>,
@@ -125,7 +129,7 @@ async fn pass_on(
         source.readable().await?;
         let state = match Pipe::new(files) {
             Some(pipe) => pipe.carry(source, to.as_ref(), news).await?,
-            // Out of file descriptors: it goes on by what this connection has.
+            // Out of file descriptors: fall back to copying.
             None => copy(source, to, news).await?,
         };
         if state == Source::Ended {
@@ -134,9 +138,11 @@ async fn pass_on(
     }
 }
 
-/// Returns when nothing waits in the socket, or it is broken. A closed one drops what waits as soon as more comes for it.
+/// Waits until the socket has no unsent data or has failed. A closed socket discards unsent data
+/// when more input arrives.
 async fn until_sent(socket: &TcpStream) -> io::Result<()> {
-    // So it is writable only then (the kernel's ip-sysctl, `tcp_notsent_lowat`).
+    // With this setting, the socket is writable only when all data is sent (`tcp_notsent_lowat` in
+    // the kernel's ip-sysctl).
     SockRef::from(socket).set_tcp_notsent_lowat(1)?;
     let ready = || poll(&mut [PollFd::new(socket, PollFlags::OUT)], Some(&Timespec::default()));
     let ask = || match retry_on_intr(ready)? {
@@ -146,7 +152,7 @@ async fn until_sent(socket: &TcpStream) -> io::Result<()> {
     socket.async_io(Interest::WRITABLE, ask).await
 }
 
-/// What is known of a side that sends, after what came of it was passed on.
+/// State of the source after its available data has been forwarded.
 #[derive(Debug, PartialEq, Eq)]
 enum Source {
     Quiet,
@@ -166,8 +172,8 @@ impl Pipe {
         Some(Self { inlet, outlet, _files: files })
     }
 
-    /// Ends with the source, or when nothing has come for a while. The pipe is filled only when it is
-    /// empty and emptied only when it is not: what would block is always the socket.
+    /// Splices until the source reaches EOF or goes idle. The pipe is filled only when empty and
+    /// drained only when not, so only the sockets can block.
     async fn carry(&self, from: &TcpStream, to: &TcpStream, news: &News) -> io::Result<Source> {
         loop {
             let fill = from.async_io(Interest::READABLE, || self.fill(from));
@@ -188,28 +194,28 @@ impl Pipe {
         }
     }
 
-    /// 0 when the source has ended.
+    /// Moves data from the socket into the pipe. Returns 0 at EOF.
     fn fill(&self, from: &TcpStream) -> io::Result<usize> {
         match splice(from, &self.inlet, PIPE) {
             Ok(0) => {}
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
             filled => return filled,
         }
-        // Splicing stops before a byte of urgent data as if nothing else had come; reading goes past
-        // it (tcp(7)). An empty pipe takes this much.
+        // splice(2) stops at TCP urgent data as if no more were available, while read(2) skips it
+        // (tcp(7)). The buffer always fits in an empty pipe.
         let mut past = [0; 512];
         let length = unistd::read(from, &mut past)?;
         Ok(unistd::write(&self.inlet, &past[..length])?)
     }
 }
 
-/// It may raise SIGPIPE, which programs in Rust ignore from their start.
+/// Calls splice(2) without blocking. May raise SIGPIPE, which Rust programs ignore by default.
 fn splice(from: impl AsFd, to: impl AsFd, length: usize) -> io::Result<usize> {
     let flags = SpliceFFlags::SPLICE_F_MOVE | SpliceFFlags::SPLICE_F_NONBLOCK;
     Ok(fcntl::splice(from, None, to, None, length, flags)?)
 }
 
-/// Passes on what is there, up to a bufferful.
+/// Copies at most one buffer of available data.
 async fn copy(from: &TcpStream, to: &mut WriteHalf<'_>, news: &News) -> io::Result<Source> {
     let mut buffer = vec![0; BUFFER];
     match from.try_read(&mut buffer) {

@@ -1,5 +1,5 @@
-//! Keeps one process that goes by what it was told: started when there is something to serve, anew when it has
-//! ended, and in the place of one of another version without a moment when nobody serves.
+//! Supervises the proxy process: starts it on demand, restarts it when it exits, and replaces one
+//! of another version without downtime.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -13,19 +13,20 @@ use super::Setup;
 use super::config::Config;
 use super::control_conn::Link;
 
-/// A process that has not answered by then hangs. On a busy host it may not run for seconds.
+/// Time after which an unresponsive proxy is considered hung. On a busy host it may not be
+/// scheduled for seconds.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Between two that end as soon as they start.
+/// Delay before restarting a proxy that exited right after it started.
 const PAUSE: Duration = Duration::from_millis(500);
 
 pub(super) struct Keeper {
     setup: Setup,
     version: String,
     config: watch::Receiver<Arc<Config>>,
-    /// The number of the last that the process goes by.
+    /// Generation of the last configuration that the proxy applied.
     done: watch::Sender<u64>,
     link: Option<Link>,
-    /// Of another version: it serves until ours does.
+    /// A proxy of another version, which keeps serving until its replacement is ready.
     former: Option<Link>,
 }
 
@@ -41,7 +42,8 @@ async fn ended(link: Option<&Link>) {
 }
 
 impl Keeper {
-    /// With the process that an agent before this one has left, and what it listens on.
+    /// Creates the supervisor and adopts the previous agent's proxy, if any. Also returns that
+    /// proxy's listening sockets.
     pub(super) async fn find(
         setup: Setup,
         config: watch::Receiver<Arc<Config>>,
@@ -58,33 +60,34 @@ impl Keeper {
                 (keeper, sockets)
             }
             Err(error) => {
-                tracing::warn!(%error, "the proxy hangs; another one takes its place");
+                tracing::warn!(%error, "proxy is not responding; replacing it");
                 found.end().await;
                 (keeper, Vec::new())
             }
         }
     }
 
-    /// Ends with the agent; the process goes on.
+    /// Supervises the proxy until the agent stops. The proxy keeps running afterwards.
     pub(super) async fn run(mut self) {
         loop {
             let config = Arc::clone(&self.config.borrow_and_update());
             if config.number > 0 {
                 if let Err(error) = self.bring_about(&config).await {
-                    tracing::error!(%error, "no proxy: names and ports on loopback are not served");
+                    tracing::error!(%error, "cannot start or configure the proxy; container DNS and published ports \
+                         on loopback are unavailable");
                     self.replace().await;
                     continue;
                 }
                 self.done.send_replace(config.number);
             }
-            // Sockets that nobody needs any more are closed with the next, and not kept here.
+            // Do not keep sockets open that the next configuration removes.
             drop(config);
             tokio::select! {
                 changed = self.config.changed() => if changed.is_err() {
                     return;
                 },
                 () = ended(self.link.as_ref()) => {
-                    tracing::warn!("the proxy has ended; another one takes its place");
+                    tracing::warn!("proxy exited; restarting it");
                     self.replace().await;
                 }
             }
@@ -109,12 +112,12 @@ impl Keeper {
         Ok(())
     }
 
-    /// Makes room for another one: at once, unless this one has just been started.
+    /// Kills the proxy so that it can be restarted, and backs off if it had only just started.
     async fn replace(&mut self) {
         let link = self.link.take();
         let is_old = link.as_ref().is_some_and(|link| link.age() > PAUSE);
         if let Some(link) = link {
-            // It may be there still, and only not answer.
+            // The process may be hung rather than dead.
             link.end().await;
         }
         if !is_old {
@@ -125,7 +128,7 @@ impl Keeper {
 
 async fn finish(mut link: Link) {
     if let Err(error) = in_time(link.finish()).await {
-        tracing::warn!(%error, "a process of the proxy's does not finish; it is ended");
+        tracing::warn!(%error, "proxy did not acknowledge the drain request; killing it");
         link.end().await;
     }
 }

@@ -1,4 +1,4 @@
-//! TCP: a connection in, a connection out, bytes both ways.
+//! TCP proxy for published ports.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use super::published_ports::{Choice, PortFiles, Targets};
 use super::{proxy_protocol, splice};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Out of file descriptors: wait for some to be closed.
+/// Delay after an accept error, such as running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// A side that has been quiet for so long is asked whether it is still there,
+/// Idle time before the first TCP keepalive probe.
 const QUIET: Duration = Duration::from_secs(60);
-/// this often until it answers; after the last time the connection ends.
+/// Interval between TCP keepalive probes.
 const ASK_EVERY: Duration = Duration::from_secs(15);
 const ASK_TIMES: u32 = 4;
 
@@ -32,7 +32,7 @@ pub(super) async fn serve(
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        // One in and one out. Too many: this one is closed at once.
+        // One descriptor for the client and one for the backend. Over quota, close the connection.
         let Some(own) = files.take(2) else { continue };
         turn = turn.wrapping_add(1);
         let choice = targets.borrow().get(&files.key).cloned().unwrap_or_default();
@@ -44,7 +44,8 @@ pub(super) async fn serve(
     }
 }
 
-/// Tries each endpoint once. With none to be had, the client's connection is reset: an end would look like an answer.
+/// Forwards a connection, trying each backend once. If all fail, resets the client, because a clean
+/// EOF would look like an empty response.
 async fn forward(
     (mut client, address): (TcpStream, SocketAddr),
     choice: Arc<Choice>,
@@ -60,23 +61,23 @@ async fn forward(
         let connect = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(target));
         let Ok(Ok(mut server)) = connect.await else { continue };
         for side in [&client, &server] {
-            // Small writes go out at once; a socket that can't is only slower.
+            // Best effort: failing to disable Nagle's algorithm only adds latency.
             let _ = side.set_nodelay(true);
-            // Nor is it worth the connection.
+            // Keepalive is also best effort.
             let _ = keep_alive(side);
         }
         if server.write_all(&header).await.is_err() {
             continue;
         }
-        // Either side breaking off ends both; there is nobody to tell.
+        // An error on either side closes both, so there is nothing to report.
         let _ = splice::both_ways(&mut client, &mut server, &files, splice::HALF_CLOSED).await;
         return;
     }
-    // One that can't be reset is closed.
+    // If this fails, the connection is closed normally.
     let _ = client.set_zero_linger();
 }
 
-/// A side whose host has gone says nothing any more: without this, the connection would stay for ever.
+/// Enables TCP keepalive, so that connections to dead hosts are eventually closed.
 fn keep_alive(side: &TcpStream) -> rustix::io::Result<()> {
     sockopt::set_tcp_keepidle(side, QUIET)?;
     sockopt::set_tcp_keepintvl(side, ASK_EVERY)?;
@@ -102,7 +103,8 @@ mod tests {
         Targets::from([(files.key, choice.into())])
     }
 
-    /// The kernel's timers of sockets with that port here or there: 2 is one of keepalive (proc_net_tcp.txt).
+    /// Counts the sockets with this local or remote port that have a keepalive timer (type 2 in
+    /// proc_net_tcp.txt).
     fn kept_alive(port: u16) -> usize {
         let table = std::fs::read_to_string("/proc/self/net/tcp").unwrap();
         let is_its = |line: &&str| line.contains(&format!(":{port:04X} "));
@@ -112,7 +114,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_is_gone_without_a_word_is_found_out() {
+    async fn enables_keepalive_on_both_sides() {
         let (endpoint, listener) = (listen().await, listen().await);
         let (own, to) = (listener.local_addr().unwrap(), endpoint.local_addr().unwrap());
         let files = PortFiles::of_one(100);
@@ -122,13 +124,13 @@ mod tests {
         client.write_all(b"a").await.unwrap();
         let (mut server, _) = endpoint.accept().await.unwrap();
         assert_eq!(server.read_u8().await.unwrap(), b'a');
-        // Neither the client nor the endpoint asks for it.
+        // Only the proxy's sockets use keepalive.
         assert_eq!((kept_alive(own.port()), kept_alive(to.port())), (1, 1));
         served.abort();
     }
 
     #[tokio::test]
-    async fn a_client_for_whom_nobody_is_there_is_told_so() {
+    async fn resets_client_without_backends() {
         let listener = listen().await;
         let own = listener.local_addr().unwrap();
         let (_targets, targets) = watch::channel(Targets::new());
@@ -140,7 +142,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_endpoint_is_told_its_client_before_all_else_where_it_is_to_be() {
+    async fn sends_proxy_header_first_when_enabled() {
         for proxy_protocol in [true, false] {
             let endpoint = listen().await;
             let listener = listen().await;
@@ -167,7 +169,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_too_many_is_closed_and_those_that_are_there_go_on() {
+    async fn rejects_connections_over_quota() {
         let endpoint = listen().await;
         let listener = listen().await;
         let own = listener.local_addr().unwrap();
@@ -175,7 +177,7 @@ mod tests {
         let (_targets, targets) = watch::channel(leading_to(&files, &endpoint, false));
         let served = tokio::spawn(serve(listener, targets, files));
         let patience = Duration::from_secs(10);
-        // What a connection has taken for its pipes it gives back when it has been quiet.
+        // An idle connection releases the descriptors of its pipes.
         let enter = async || loop {
             let mut client = TcpStream::connect(own).await.unwrap();
             let _ = client.write_all(b"a").await;
@@ -185,12 +187,12 @@ mod tests {
                 return (client, server);
             }
         };
-        let enter = async || tokio::time::timeout(patience, enter()).await.expect("none goes in");
+        let enter = async || tokio::time::timeout(patience, enter()).await.expect("a connection should be accepted");
         let mut held = vec![enter().await, enter().await];
         let mut refused = TcpStream::connect(own).await.unwrap();
         let end = tokio::time::timeout(patience, refused.read(&mut [0])).await;
-        assert!(matches!(end.expect("it is held"), Ok(0) | Err(_)));
-        // There are no files for pipes either.
+        assert!(matches!(end.expect("the excess connection should be closed"), Ok(0) | Err(_)));
+        // Forwarding works even without descriptors for pipes.
         for (client, server) in &mut held {
             client.write_all(b"b").await.unwrap();
             assert_eq!(server.read_u8().await.unwrap(), b'b');

@@ -1,4 +1,4 @@
-//! UDP: a flow for each client address, which ends when it has been quiet for a while.
+//! UDP proxy for published ports. Each client address has one flow, which expires when idle.
 
 use std::collections::HashMap;
 use std::io;
@@ -12,13 +12,13 @@ use tokio::sync::{mpsc, watch};
 use super::published_ports::{PortFiles, Targets, told_to_finish};
 use super::udp_socket::{Datagrams, Own};
 
-/// As long as the kernel remembers an answered flow (nf_conntrack_udp_timeout_stream).
+/// Idle timeout of a flow. Matches nf_conntrack_udp_timeout_stream.
 const IDLE: Duration = Duration::from_secs(120);
-/// For answers to what had come before another process took over, or its endpoint left.
+/// Grace period for pending replies after a handover or the removal of a backend.
 const LAST_ANSWERS: Duration = Duration::from_secs(5);
-/// Flows at the same time; packets of further clients are dropped.
+/// Maximum number of concurrent flows. Packets from further clients are dropped.
 const MAX_FLOWS: usize = 4096;
-/// Packets of one flow that wait for its socket.
+/// Maximum number of queued packets per flow.
 const BACKLOG: usize = 64;
 
 struct Flow {
@@ -26,7 +26,7 @@ struct Flow {
     packets: mpsc::Sender<Vec<u8>>,
 }
 
-/// Once it is to finish, only what is still answered goes back to clients, for a moment.
+/// Serves a UDP port. Once draining starts, only replies are relayed, for a short grace period.
 pub(super) async fn serve(
     socket: Datagrams,
     targets: watch::Receiver<Targets>,
@@ -34,7 +34,7 @@ pub(super) async fn serve(
     mut finishing: watch::Receiver<bool>,
 ) {
     let socket = Arc::new(socket);
-    // A client may use one port of its own for two addresses of the host.
+    // A client may send from one port to several of the host's addresses.
     let mut flows: HashMap<(SocketAddr, Own), Flow> = HashMap::new();
     let mut turn: usize = 0;
     let mut buffer = vec![0; 65_536];
@@ -52,7 +52,7 @@ pub(super) async fn serve(
             && !flow.packets.is_closed()
             && choice.contains(flow.target)
         {
-            // A flow that can't keep up loses packets, as UDP may.
+            // Drop the packet if the flow's queue is full.
             let _ = flow.packets.try_send(packet);
             continue;
         }
@@ -68,11 +68,12 @@ pub(super) async fn serve(
         let Some(own_file) = files.take(1) else { continue };
         let (packets, receiver) = mpsc::channel(BACKLOG);
         let _ = packets.try_send(packet);
-        // One that leads to an endpoint that has gone ends with this.
+        // This also closes any previous flow to a removed backend.
         flows.insert((client, own), Flow { target, packets });
         let flow = flow(Arc::clone(&socket), (client, own), target, receiver);
         let (mut targets, key) = (targets.clone(), files.key);
-        // Who has its address next is not to speak for it.
+        // Close the flow when the backend is removed, so that its address's next owner cannot
+        // reply.
         let gone = async move {
             let has_left = |all: &Targets| !all.get(&key).is_some_and(|one| one.contains(target));
             drop(targets.wait_for(has_left).await);
@@ -88,7 +89,7 @@ pub(super) async fn serve(
     }
 }
 
-/// Ends after a quiet time, or when the endpoint refuses.
+/// Relays one flow until it is idle or the backend refuses a packet.
 async fn flow(
     outside: Arc<Datagrams>,
     (client, own): (SocketAddr, Own),

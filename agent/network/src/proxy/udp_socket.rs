@@ -1,6 +1,8 @@
-//! A datagram socket that answers by the address that it was asked at. One that is bound to all addresses
-//! of a host sends from the one that the route has, which a client who asked another takes for a stranger;
-//! so each datagram brings its own address along (RFC 3542, section 4; ip(7), `IP_PKTINFO`).
+//! A UDP socket that replies from the address that each request was sent to.
+//!
+//! A wildcard socket would otherwise use the route's source address, and the client would discard
+//! the reply. The destination of each datagram comes from `IP_PKTINFO` (ip(7); RFC 3542, section
+//! 4).
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -19,7 +21,8 @@ pub(super) struct Datagrams {
     socket: UdpSocket,
 }
 
-/// Where a datagram came to; none for a socket of one address.
+/// The local address that a datagram was sent to. `None` if the socket is bound to a specific
+/// address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(super) struct Own(Option<PacketInfo>);
 
@@ -40,7 +43,7 @@ impl Datagrams {
         Ok(Self { socket })
     }
 
-    /// The length of the next, who sent it, and where to.
+    /// Receives a datagram and returns its length, its sender and the local address.
     pub(super) async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr, Own)> {
         self.socket.async_io(Interest::READABLE, || self.try_receive(buffer)).await
     }
@@ -58,11 +61,11 @@ impl Datagrams {
         });
         let client = received.address.as_ref().and_then(sender);
         let client = client.filter(|client| can_be_answered(client.ip(), own));
-        let client = client.ok_or_else(|| io::Error::other("a datagram without a sender"))?;
+        let client = client.ok_or_else(|| io::Error::other("datagram has no valid source address"))?;
         Ok((received.bytes, client, Own(own.map(PacketInfo::to_send))))
     }
 
-    /// Sends one from there.
+    /// Sends a datagram to `client` from the local address `own`.
     pub(super) async fn send(&self, packet: &[u8], client: SocketAddr, own: Own) -> io::Result<()> {
         let to = SockaddrStorage::from(client);
         let send = || {
@@ -75,7 +78,7 @@ impl Datagrams {
             Ok(sendmsg(socket, &parts, message.as_slice(), MsgFlags::empty(), Some(&to))?)
         };
         match self.socket.async_io(Interest::WRITABLE, send).await {
-            // It was sent to many at once: nobody answers from such an address.
+            // The request went to a broadcast or multicast address, which is not a valid source.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput && own.0.is_some() => {
                 self.socket.send_to(packet, client).await.map(drop)
             }
@@ -84,7 +87,8 @@ impl Datagrams {
     }
 }
 
-/// The answer to no address would go to the host's loopback; so would that to an IPv6 packet "from" `::ffff:127.0.0.1`.
+/// Rejects sources whose replies would reach the host's loopback: the unspecified address, and
+/// IPv4-mapped addresses such as `::ffff:127.0.0.1` in an IPv6 packet.
 fn can_be_answered(client: IpAddr, own: Option<PacketInfo>) -> bool {
     let came_by_ipv6 = match own {
         Some(PacketInfo::V6(info)) => IpAddr::from(info.ipi6_addr.s6_addr).to_canonical().is_ipv6(),
@@ -95,7 +99,7 @@ fn can_be_answered(client: IpAddr, own: Option<PacketInfo>) -> bool {
     !client.is_unspecified() && client.is_ipv6() == came_by_ipv6
 }
 
-/// Who has sent something.
+/// Converts a raw sender address to a socket address.
 pub(crate) fn sender(address: &SockaddrStorage) -> Option<SocketAddr> {
     let four = address.as_sockaddr_in().map(|four: &SockaddrIn| SocketAddr::V4((*four).into()));
     four.or_else(|| {
@@ -104,7 +108,8 @@ pub(crate) fn sender(address: &SockaddrStorage) -> Option<SocketAddr> {
 }
 
 impl PacketInfo {
-    /// The way is the routes' to choose, but for addresses that each link has for itself.
+    /// Converts received packet info for use in a reply. Routing selects the interface, except for
+    /// link-local addresses.
     fn to_send(mut self) -> Self {
         match &mut self {
             Self::V4(info) => {
@@ -128,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_sender_has_its_answers_go_to_the_loopback() {
+    fn rejects_sources_that_reflect_to_loopback() {
         let to = |address: &str| {
             let s6_addr = address.parse::<std::net::Ipv6Addr>().unwrap().octets();
             let ipi6_addr = nix::libc::in6_addr { s6_addr };
@@ -149,7 +154,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_comes_from_where_the_question_went() {
+    async fn replies_from_request_destination() {
         for (all, asked) in [
             ("0.0.0.0", "127.0.0.7"),
             ("[::]", "127.0.0.7"),

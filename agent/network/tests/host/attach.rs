@@ -1,4 +1,4 @@
-//! A container's interfaces work from the moment that it has them.
+//! Tests that a container's interfaces work as soon as they are attached.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::sync::mpsc::channel;
@@ -24,7 +24,7 @@ pub(crate) fn the_first_packet_is_not_lost() {
                     socket.send_to(b"first", (network().gateway, 7000)).unwrap();
                 }
             });
-            // Else it would ask for its gateway again, after a second.
+            // Disable ARP retries, which would hide a lost packet by resending after a second.
             let once = ("net.ipv4.neigh.IFNAME.mcast_solicit".to_owned(), "1".to_owned());
             let settings = InterfaceSettings { sysctls: vec![once], ..Default::default() };
             let request = AttachRequest { network: network(), address, mtu: None, settings };
@@ -35,7 +35,7 @@ pub(crate) fn the_first_packet_is_not_lost() {
             let addresses = (1..=AT_ONCE).map(|one| Ipv4Addr::new(10, 64, round, one));
             join_all(addresses.map(&attach_and_send)).await;
             for _ in 0..AT_ONCE {
-                assert!(fixture::receive(&server).is_ok(), "one is lost in round {round}");
+                assert!(fixture::receive(&server).is_ok(), "a packet was lost in round {round}");
             }
         }
         engine.remove_all().await.unwrap();
@@ -53,7 +53,7 @@ pub(crate) fn none_comes_before_its_networks_rules() {
         let mut attached =
             Box::pin(fixture::attach(&engine, "one", &container, Ipv4Addr::new(10, 64, 0, 9)));
         let early = tokio::time::timeout(std::time::Duration::from_secs(1), &mut attached).await;
-        assert!(early.is_err(), "it has an interface without rules");
+        assert!(early.is_err(), "the interface was attached before the firewall rules were applied");
         engine.apply(&desired).await.unwrap();
         attached.await;
         engine.detach("one").await.unwrap();

@@ -1,4 +1,5 @@
-//! One container fills the kernel's table of connections, and others get new ones all the same.
+//! Tests that a container that fills the conntrack table cannot stop others from opening
+//! connections.
 
 use std::fs;
 use std::net::{Ipv4Addr, UdpSocket};
@@ -19,13 +20,13 @@ fn number(name: &str) -> usize {
     fs::read_to_string(format!("{TABLE}_{name}")).unwrap().trim().parse().unwrap()
 }
 
-/// Each datagram is a connection of its own.
+/// Sends about `count` datagrams, each of which creates a conntrack entry.
 fn flood(count: usize) {
     let ports = 1..=u16::MAX;
     for _ in 0..=count / ports.len() {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
         for port in ports.clone() {
-            // What is refused, or finds no room, is so be it.
+            // Send errors are expected once the limit is reached.
             let _ = socket.send_to(&[], (OUTSIDE, port));
         }
     }
@@ -58,8 +59,8 @@ pub(crate) fn who_has_most_connections_gets_no_new_ones_while_others_do() {
             ask.send(number("max") / 8 * 7).unwrap();
             tokio::task::spawn_blocking(move || told.recv().unwrap()).await.unwrap();
             let both = || [reaches(&greedy, &outside), reaches(&honest, &outside)];
-            until(&format!("{kind}: it is bounded"), both, |both| *both == [false, true]).await;
-            until(&format!("{kind}: there is room again"), both, |both| *both == [true; 2]).await;
+            until(&format!("{kind}: the flooding container is throttled"), both, |both| *both == [false, true]).await;
+            until(&format!("{kind}: the throttle is lifted"), both, |both| *both == [true; 2]).await;
             engine.detach("greedy").await.unwrap();
             engine.detach("honest").await.unwrap();
             engine.remove_all().await.unwrap();

@@ -1,4 +1,4 @@
-//! One container asks for names without end, and others are answered all the same.
+//! Tests that a DNS flood from one container does not starve other containers.
 
 use std::fs::{self, Permissions};
 use std::io::Write;
@@ -17,20 +17,20 @@ use crate::fixture::{self, FIREWALLS, attach, namespace, network};
 
 const GREEDY: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
 const HONEST: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 10);
-/// Of each kind of names.
+/// Number of queries each for internal and external names.
 const QUESTIONS: u16 = 30;
-/// As the C library has it (resolv.conf(5)).
+/// The C library's default DNS timeout (resolv.conf(5)).
 const PATIENCE: Duration = Duration::from_secs(5);
-/// From one socket of a flood's.
+/// Number of flood queries sent from each socket.
 const ROUND: u16 = 1000;
-/// Connections that a flood has open.
+/// Maximum number of connections that the TCP flood keeps open.
 const MOST: usize = 500;
 
 fn server() -> SocketAddr {
     (network().gateway, 53).into()
 }
 
-/// For an address (RFC 1035, section 4.1).
+/// Builds a DNS query for an A record (RFC 1035, section 4.1).
 fn question(id: u16, name: &str) -> Vec<u8> {
     let mut packet = id.to_be_bytes().to_vec();
     packet.extend([1, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
@@ -42,20 +42,20 @@ fn question(id: u16, name: &str) -> Vec<u8> {
     packet
 }
 
-/// Answers every question of the rest of the world's, on the node itself.
+/// Runs a stub upstream resolver on the node that responds to every query.
 fn resolve() {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 53)).unwrap();
     let mut packet = [0; 512];
     loop {
         let Ok((length, asker)) = socket.recv_from(&mut packet) else { continue };
-        // The same, as a response.
+        // Echo the query with the response bit set.
         packet[2] |= 0x80;
-        // Who has gone does not listen.
+        // The client may already have closed its socket.
         let _ = socket.send_to(&packet[..length], asker);
     }
 }
 
-/// Each from a port of its own, as programs do; returns how long the slowest took.
+/// Sends each query from a new source port, as real clients do. Returns the highest latency.
 fn ask(name: impl Fn(u16) -> String) -> Duration {
     let mut slowest = Duration::ZERO;
     for id in 0..QUESTIONS {
@@ -65,8 +65,8 @@ fn ask(name: impl Fn(u16) -> String) -> Duration {
         socket.send_to(&question(id, &name), server()).unwrap();
         let mut answer = [0; 512];
         let (length, _) =
-            socket.recv_from(&mut answer).unwrap_or_else(|_| panic!("{name} is lost"));
-        assert_eq!((length > 12, answer[3] & 0x0f), (true, 0), "{name} can't be told");
+            socket.recv_from(&mut answer).unwrap_or_else(|_| panic!("no response for {name}"));
+        assert_eq!((length > 12, answer[3] & 0x0f), (true, 0), "cannot resolve {name}");
         slowest = slowest.max(begin.elapsed());
     }
     slowest
@@ -97,7 +97,7 @@ fn flood_with_connections(stop: &AtomicBool) {
     }
 }
 
-/// Two containers, each with a name.
+/// Applies a desired state with two named containers.
 async fn apply(engine: &Engine) {
     let container = |name: &str, address| Container {
         id: format!("{name}-id"),
@@ -116,7 +116,7 @@ pub(crate) fn who_asks_without_end_keeps_nobody_waiting() {
     thread::spawn(resolve);
     for kind in FIREWALLS {
         let dir = tempfile::tempdir().unwrap();
-        // The proxy is another user.
+        // The proxy runs as a different user.
         fs::set_permissions(dir.path(), Permissions::from_mode(0o755)).unwrap();
         fs::write(dir.path().join("resolv.conf"), "nameserver 127.0.0.1\n").unwrap();
         fixture::block_on(async {
@@ -146,7 +146,7 @@ pub(crate) fn who_asks_without_end_keeps_nobody_waiting() {
                 let slowest = tokio::task::spawn_blocking(move || told.recv()).await.unwrap();
                 stop.store(true, Ordering::Relaxed);
                 println!("{kind}: {slowest:?}");
-                let slowest = slowest.expect("a question is lost");
+                let slowest = slowest.expect("a DNS query was lost");
                 assert!(slowest.iter().all(|time| *time < PATIENCE / 2), "{kind}: {slowest:?}");
                 for id in ["greedy-id", "honest-id"] {
                     engine.detach(id).await.unwrap();

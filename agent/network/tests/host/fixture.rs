@@ -1,4 +1,4 @@
-//! A host that is a network namespace, with others at the ends of its links.
+//! Test helpers that simulate hosts as network namespaces connected by veth pairs.
 
 use std::fs;
 use std::io;
@@ -17,7 +17,7 @@ use shoal_network::{
 
 pub(crate) const FIREWALLS: [FirewallKind; 2] = [FirewallKind::Nftables, FirewallKind::Iptables];
 
-/// The one that containers are on.
+/// Returns the network that test containers attach to.
 pub(crate) fn network() -> Network {
     Network {
         id: "net".to_owned(),
@@ -42,7 +42,7 @@ pub(crate) async fn engine(kind: FirewallKind, state: &Path) -> Engine {
     Engine::open(config).await.unwrap()
 }
 
-/// Gives a namespace an address on [`network`], as a container of that id.
+/// Attaches `namespace` to [`network`] as container `id`.
 pub(crate) async fn attach(engine: &Engine, id: &str, namespace: &Path, address: Ipv4Addr) {
     let settings = InterfaceSettings::default();
     let request = AttachRequest { network: network(), address, mtu: None, settings };
@@ -61,7 +61,8 @@ pub(crate) fn run_in(namespace: &Path, program: &str, args: &[&str]) {
     run("nsenter", &[&[namespace.as_str(), program][..], args].concat());
 }
 
-/// A thread in a network namespace of its own, which is there as long as the thread; its path.
+/// Runs `work` on a thread in a new network namespace. Returns the namespace path, which is valid
+/// until the thread exits.
 pub(crate) fn namespace(work: impl FnOnce() + Send + 'static) -> PathBuf {
     let (tell, told) = channel();
     thread::spawn(move || {
@@ -73,7 +74,7 @@ pub(crate) fn namespace(work: impl FnOnce() + Send + 'static) -> PathBuf {
     told.recv().unwrap()
 }
 
-/// Does something on a host, given as its network namespace.
+/// Runs `work` in the network namespace `host`.
 pub(crate) fn on<T: Send + 'static>(host: &Path, work: impl FnOnce() -> T + Send + 'static) -> T {
     let host = fs::File::open(host).unwrap();
     let work = move || {
@@ -83,7 +84,8 @@ pub(crate) fn on<T: Send + 'static>(host: &Path, work: impl FnOnce() -> T + Send
     thread::spawn(work).join().unwrap()
 }
 
-/// The next datagram, and its sender. The end of any child interrupts a socket that has a timeout (signal(7)).
+/// Receives a datagram and its source address. Retries on EINTR, which any child's exit can cause
+/// on a socket with a timeout (signal(7)).
 pub(crate) fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, SocketAddr)> {
     socket.set_read_timeout(Some(Duration::from_secs(20)))?;
     let mut buffer = [0; 64];
@@ -95,7 +97,7 @@ pub(crate) fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, SocketAddr)> {
     }
 }
 
-/// A packet of UDP (RFC 791); `place` has the flags and the offset of a fragment.
+/// Builds an IPv4 packet that carries UDP (RFC 791). `place` holds the flags and fragment offset.
 pub(crate) fn packet(from: Ipv4Addr, to: Ipv4Addr, place: [u8; 2], data: &[u8]) -> Vec<u8> {
     let head = [0x45, 0, 0, 20 + data.len() as u8, 0, 7, place[0], place[1], 64, 17, 0, 0];
     let mut header = [&head[..], &from.octets(), &to.octets()].concat();
@@ -105,7 +107,7 @@ pub(crate) fn packet(from: Ipv4Addr, to: Ipv4Addr, place: [u8; 2], data: &[u8]) 
     [&header, data].concat()
 }
 
-/// One where nothing runs.
+/// Creates a network namespace in which nothing runs.
 pub(crate) fn idle() -> PathBuf {
     namespace(|| {
         loop {
@@ -114,8 +116,8 @@ pub(crate) fn idle() -> PathBuf {
     })
 }
 
-/// Another host on a link of this one's with that name; both have addresses of the /24, this one the first and that
-/// the second. It finds all others by this one.
+/// Creates a neighboring host connected through `device`. This host gets address .1 of the /24 and
+/// is the default gateway of the neighbor, which gets .2.
 pub(crate) fn neighbour(device: &str, subnet: &str) -> PathBuf {
     let other = idle();
     let peer = other.to_str().unwrap();
@@ -126,14 +128,14 @@ pub(crate) fn neighbour(device: &str, subnet: &str) -> PathBuf {
     run_in(&other, "ip", &["address", "add", &its, "dev", "up0"]);
     run_in(&other, "ip", &["link", "set", "up0", "up"]);
     run_in(&other, "ip", &["route", "add", "default", "via", &own]);
-    // The kernel sees a while later that both ends are up.
+    // The kernel detects the carrier asynchronously.
     while run("ip", &["route"]).contains("linkdown") {
         thread::sleep(Duration::from_millis(10));
     }
     other
 }
 
-/// Whether there is an answer from there.
+/// Returns whether `to` responds to a ping from namespace `from`.
 pub(crate) fn reaches(from: &Path, to: &str) -> bool {
     let mut ping = Command::new("nsenter");
     ping.arg(format!("--net={}", from.display()));
@@ -146,7 +148,7 @@ pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> T {
     runtime.block_on(work)
 }
 
-/// Waits until it holds, and gives back what was seen last.
+/// Polls `look` until its result satisfies `holds`, and returns that result.
 pub(crate) async fn until<T: std::fmt::Debug>(
     what: &str,
     look: impl Fn() -> T,

@@ -1,5 +1,5 @@
-//! What the engine keeps of its host: others' packets get no further than before, and what somebody takes away of its
-//! own is made anew.
+//! Tests that the engine opens no new paths for external traffic, and restores its configuration
+//! when another process removes it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -33,7 +33,7 @@ pub(crate) fn desired() -> Desired {
     Desired { networks: vec![network()], containers: vec![container], ..Desired::default() }
 }
 
-/// An engine with one container, on a host that forwards nothing.
+/// Starts an engine with one container on a host with IP forwarding disabled.
 async fn with_container(
     kind: FirewallKind,
     state: &std::path::Path,
@@ -60,7 +60,7 @@ pub(crate) fn strangers_get_no_further_than_before() {
             };
             assert!(reaches(&container, "192.0.2.2") && reaches(&container, "198.51.100.2"));
             assert_eq!(pass(), [false; 2], "{kind}");
-            // Another engine's containers come after this one has turned routing on.
+            // Another container engine may add interfaces after this engine has enabled forwarding.
             let theirs = neighbour(&later, "203.0.113");
             assert!(reaches(&theirs, "192.0.2.2") && reaches(&outside, "203.0.113.2"), "{kind}");
             run("ip", &["link", "delete", &later]);
@@ -68,7 +68,7 @@ pub(crate) fn strangers_get_no_further_than_before() {
             engine.apply(&Desired::default()).await.unwrap();
             assert_eq!(pass(), [false; 2], "{kind}, without a network");
             engine.remove_all().await.unwrap();
-            // Who has it on is a router, and stays one.
+            // A host that already had forwarding enabled must keep routing.
             fs::write(FORWARDING, "1").unwrap();
             engine.apply(&desired()).await.unwrap();
             assert_eq!(pass(), [true; 2], "{kind}, on a router");
@@ -88,7 +88,7 @@ pub(crate) fn no_neighbour_sends_as_a_container() {
         fixture::block_on(async {
             let (engine, container) = with_container(kind, dir.path()).await;
             let answers = || reaches(&container, "192.0.2.2");
-            until("all know each other's hardware addresses", answers, |answers| *answers).await;
+            until("ARP entries are resolved", answers, |answers| *answers).await;
             let server = fixture::on(&container, || UdpSocket::bind((ADDRESS, 7000)).unwrap());
             let forger = fixture::on(&outside, || UdpSocket::bind("10.64.0.7:0").unwrap());
             forger.send_to(b"forged", (ADDRESS, 7000)).unwrap();
@@ -107,7 +107,7 @@ pub(crate) fn nobody_stays_on_a_network_that_has_gone() {
         assert!(reaches(&container, "10.64.0.1"));
         let next = Network { id: "next".to_owned(), ..network() };
         engine.apply(&Desired { networks: vec![next], ..Desired::default() }).await.unwrap();
-        assert!(!reaches(&container, "10.64.0.1"), "it has the same addresses");
+        assert!(!reaches(&container, "10.64.0.1"), "the container reaches a new network with the same subnet");
         engine.detach("one").await.unwrap();
         engine.remove_all().await.unwrap();
     });
@@ -128,7 +128,7 @@ pub(crate) fn who_has_the_overlays_port_reads_nothing() {
             assert!(engine.apply(&desired).await.unwrap().overlay.is_some(), "{kind}");
             let node = fixture::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
             node.send_to(b"secret", (own, 2377)).unwrap();
-            assert!(reaches(&other, "192.0.2.1"), "it has come by now");
+            assert!(reaches(&other, "192.0.2.1"), "the ping sent after the datagram should succeed");
             login.set_nonblocking(true).unwrap();
             assert!(login.recv(&mut [0; 8]).is_err(), "{kind}");
             drop(login);
@@ -136,23 +136,23 @@ pub(crate) fn who_has_the_overlays_port_reads_nothing() {
             let is_heard = |rules: &String| {
                 rules.contains("@peers accept") || rules.contains("NODES -s 192.0.2.2")
             };
-            until(&format!("{kind}: other nodes are heard"), rules, is_heard).await;
+            until(&format!("{kind}: peer traffic is accepted"), rules, is_heard).await;
             engine.remove_all().await.unwrap();
         });
     }
 }
 
-/// A datagram to the container as another node wraps it (RFC 7348).
+/// Builds a datagram for the container, encapsulated in VXLAN as by a peer (RFC 7348).
 fn wrapped(from: Ipv4Addr, port: u16) -> Vec<u8> {
     wrapped_by(PEER, 0x0800, &fixture::packet(from, ADDRESS, [0, 0], &datagram(port)))
 }
 
-/// Empty, and without a checksum.
+/// Builds an empty UDP datagram without a checksum.
 fn datagram(port: u16) -> Vec<u8> {
     [[0, 1], port.to_be_bytes(), [0, 8], [0, 0]].concat()
 }
 
-/// A packet of an `EtherType`, in the name of that node.
+/// Encapsulates a packet with the given `EtherType` as if `node` had sent it.
 fn wrapped_by(node: Ipv4Addr, kind: u16, packet: &[u8]) -> Vec<u8> {
     let [own, peer] = [NODE, node].map(hardware_address);
     [&[8, 0, 0, 0, 0, 9, 0x49, 0][..], &own, &peer, &kind.to_be_bytes(), packet].concat()
@@ -161,10 +161,10 @@ fn wrapped_by(node: Ipv4Addr, kind: u16, packet: &[u8]) -> Vec<u8> {
 const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 const PEER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
 const THIRD: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 3);
-/// A container on the second.
+/// Address of a container on `PEER`.
 const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 77);
 
-/// With that other node, and a published port that leads to the container's UDP port 53.
+/// Returns a desired state with one peer and a port published to the container's UDP port 53.
 fn with_peer() -> Desired {
     let peers = [(PEER, Peer { port: 2377, is_silent: false })].into();
     let overlay = Overlay { own: NODE, peers, routes: [(ELSEWHERE, PEER)].into() };
@@ -199,7 +199,8 @@ pub(crate) fn other_nodes_let_in_no_more_than_is_meant() {
                 node.send_to(&wrapped(from, port), (NODE, 2377)).unwrap();
             }
             assert_eq!(fixture::receive(&published).unwrap().1.ip(), stranger, "{kind}");
-            // What a container there has made of a datagram to another port, by its checksum.
+            // Mimic a remote container that uses checksum offload to rewrite a datagram's
+            // destination to the overlay port.
             let forger = fixture::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
             setsockopt(&forger, IpOptions, &u32::from_ne_bytes([1, 1, 1, 0])).unwrap();
             forger.send_to(&wrapped(PEER, 5432), (NODE, 2377)).unwrap();
@@ -208,7 +209,8 @@ pub(crate) fn other_nodes_let_in_no_more_than_is_meant() {
                 assert_eq!(fixture::receive(&private).unwrap().1.ip(), from, "{kind}");
             }
 
-            // A network that comes to this node has its routes before its rules.
+            // When a network is added to this node, its routes are installed before its firewall
+            // rules.
             let way = format!(
                 "ip route add {stranger} $(ip -o route get {ELSEWHERE} | grep -o 'via [^ ]* dev [^ ]*') onlink"
             );
@@ -227,7 +229,7 @@ pub(crate) fn other_nodes_let_in_no_more_than_is_meant() {
     }
 }
 
-/// Another node's flows outlive the containers here that have begun them.
+/// A peer's flows can outlive the local containers that opened them.
 pub(crate) fn no_other_network_comes_to_a_port_that_the_proxy_alone_leads_to() {
     let other = neighbour("up0", "192.0.2");
     for (kind, is_loopback) in FIREWALLS.into_iter().zip([true, false]) {
@@ -251,7 +253,7 @@ pub(crate) fn no_other_network_comes_to_a_port_that_the_proxy_alone_leads_to() {
     }
 }
 
-/// Its proxy leads to an address for whoever had that before.
+/// An unresponsive node's proxy may still forward to an address that has since been reassigned.
 pub(crate) fn a_silent_node_reaches_no_other_service_at_an_endpoints_address() {
     let other = neighbour("up0", "192.0.2");
     let last = Ipv4Addr::new(10, 64, 0, 78);
@@ -291,7 +293,7 @@ pub(crate) fn a_silent_node_reaches_no_other_service_at_an_endpoints_address() {
         fixture::block_on(async {
             let engine = fixture::engine(kind, dir.path()).await;
             engine.apply(&state(true, "next")).await.unwrap();
-            assert!(!is_let_in(first + 2), "{kind}, by the next engine");
+            assert!(!is_let_in(first + 2), "{kind}, after an engine restart");
             engine.apply(&state(false, "next")).await.unwrap();
             assert!(is_let_in(first + 3), "{kind}");
             engine.detach("one").await.unwrap();
@@ -300,7 +302,7 @@ pub(crate) fn a_silent_node_reaches_no_other_service_at_an_endpoints_address() {
     }
 }
 
-/// Its sockets may live on in another container.
+/// A stopped container's sockets may stay open in another container.
 pub(crate) fn no_flow_is_left_of_what_a_container_sends_at_its_end() {
     let _outside = neighbour("up0", "192.0.2");
     let dir = tempfile::tempdir().unwrap();
@@ -313,15 +315,15 @@ pub(crate) fn no_flow_is_left_of_what_a_container_sends_at_its_end() {
         engine.settled();
         let socket = fixture::on(&container, || UdpSocket::bind("0.0.0.0:5353").unwrap());
         assert!(reaches(&container, "192.0.2.2"));
-        // The managers have taken it away while it runs.
+        // The managers remove the container while it is still running.
         engine.apply(&Desired { containers: Vec::new(), ..desired() }).await.unwrap();
-        until("its flows are forgotten", flows, |count| *count == 0).await;
+        until("the container's flows are flushed", flows, |count| *count == 0).await;
         socket.send_to(&[], (PEER, 7000)).unwrap();
         engine.detach("one").await.unwrap();
         let _ = socket.send_to(&[], (PEER, 7001));
         let all = fs::read_to_string("/proc/thread-self/net/nf_conntrack").unwrap();
         assert!(!all.contains("dport=7001 "), "{all}");
-        until("the later one is too", flows, |count| *count == 0).await;
+        until("the later flow is flushed too", flows, |count| *count == 0).await;
         engine.remove_all().await.unwrap();
     });
 }
@@ -353,7 +355,8 @@ pub(crate) fn flows_end_with_a_container_that_the_next_engine_is_not_told_of() {
     }
 }
 
-/// By a first packet under the address of a host that he wants to reach, or of this one: his answers would pass every firewall.
+/// A peer could open a flow with the spoofed source address of a target host or of this host. Its
+/// replies on that flow would then bypass the firewall.
 pub(crate) fn no_node_chooses_whom_it_answers() {
     let other = neighbour("up0", "192.0.2");
     let private = neighbour("up1", "198.51.100");
@@ -383,7 +386,7 @@ pub(crate) fn no_node_chooses_whom_it_answers() {
                 four(Ipv4Addr::UNSPECIFIED, Ipv4Addr::new(198, 51, 100, 3), ADDRESS),
                 four(PEER, PEER, ELSEWHERE),
                 six(dual.gateway, ADDRESS),
-                // These two are right.
+                // These two packets are legitimate.
                 six(ELSEWHERE, ADDRESS),
                 four(PEER, client, ADDRESS),
             ] {
@@ -399,7 +402,7 @@ pub(crate) fn no_node_chooses_whom_it_answers() {
                 .collect();
             assert_eq!(flows.len(), 2, "{kind}: {flows:#?}");
 
-            // Nor does he answer in the place of the container that he has begun with.
+            // Nor can the peer forge a reply from the container to which it opened the flow.
             let target = fixture::on(&private, move || UdpSocket::bind((hidden, 1)).unwrap());
             let answer = fixture::packet(ADDRESS, hidden, [0, 0], &[0, 53, 0, 1, 0, 8, 0, 0]);
             let ask = four(PEER, hidden, ADDRESS);
@@ -421,7 +424,8 @@ pub(crate) fn no_node_chooses_whom_it_answers() {
     }
 }
 
-/// A container there has it too, and would be told of errors in these packets, with what is in them.
+/// A container on the peer may have the same node-local address, and would receive ICMP errors that
+/// quote these packets.
 pub(crate) fn no_address_of_the_nodes_own_network_goes_to_another() {
     let other = neighbour("up0", "192.0.2");
     let (subnet, gateway) = ("10.207.0.0/16".parse().unwrap(), Ipv4Addr::new(10, 207, 0, 1));
@@ -448,7 +452,7 @@ pub(crate) fn no_address_of_the_nodes_own_network_goes_to_another() {
             client.send_to(b"question", (gateway, 5300)).unwrap();
             let mut all = std::iter::repeat_with(|| fixture::receive(&node).unwrap().0);
             let frame = all.find(|frame| frame.ends_with(b"question")).unwrap();
-            // Behind the headers of VXLAN and Ethernet.
+            // Skip the VXLAN and Ethernet headers.
             let packet = &frame[8 + 14..];
             let port = u16::from_be_bytes([packet[20], packet[21]]);
             assert!(packet[12..16] == NODE.octets() && port >= 32768, "{kind}: {packet:?}");
@@ -464,7 +468,8 @@ pub(crate) fn no_address_of_the_nodes_own_network_goes_to_another() {
     }
 }
 
-/// Not with the one here that has the same address on this node's own network.
+/// A remote container's flows must survive the removal of a local container with the same
+/// node-local address.
 pub(crate) fn flows_from_other_nodes_end_with_their_own_containers() {
     let other = neighbour("up0", "192.0.2");
     let dir = tempfile::tempdir().unwrap();
@@ -485,7 +490,8 @@ pub(crate) fn flows_from_other_nodes_end_with_their_own_containers() {
             node.send_to(&wrapped(from, 53), (NODE, 2377)).unwrap();
             fixture::receive(&served).unwrap();
         }
-        // The twin ends, and the next one here has the address that was elsewhere.
+        // The local container releases the duplicate address and takes over the remote container's
+        // address.
         desired.containers[1].attachments[0].network = network().id;
         desired.containers[1].attachments[0].address = ELSEWHERE;
         desired.overlay.as_mut().unwrap().routes.clear();
@@ -498,7 +504,7 @@ pub(crate) fn flows_from_other_nodes_end_with_their_own_containers() {
     });
 }
 
-/// Rules and routes, as far as they are of the engine's making or needed by it.
+/// Returns the host's routing rules, routes, IPv4 addresses and forwarding setting.
 fn ways() -> BTreeSet<String> {
     let all = [
         run("ip", &["rule"]),
@@ -506,7 +512,7 @@ fn ways() -> BTreeSet<String> {
         run("ip", &["-4", "-br", "address"]),
         fs::read_to_string(FORWARDING).unwrap(),
     ];
-    // Addresses that each link gives itself are there when the kernel has found nobody who has them.
+    // Ignore link-local addresses, which appear only after duplicate address detection.
     let lines = all.iter().flat_map(|text| text.lines()).filter(|line| !line.contains(" fe80::"));
     lines.map(|line| line.trim().to_owned()).collect()
 }
@@ -517,8 +523,8 @@ pub(crate) fn what_somebody_takes_away_is_made_anew() {
         let dir = tempfile::tempdir().unwrap();
         fixture::block_on(async {
             let (engine, container) = with_container(kind, dir.path()).await;
-            // Behind the first, those of nodes that say they are where no other host can be: a group, everybody, all of
-            // this network, and this host itself.
+            // All peers but the first advertise invalid addresses: multicast, broadcast, subnet
+            // broadcast and this host's own address.
             let everywhere =
                 ["192.0.2.2", "224.0.0.1", "255.255.255.255", "192.0.2.255", "10.64.0.1"]
                     .map(|node| node.parse::<Ipv4Addr>().unwrap());
@@ -533,7 +539,7 @@ pub(crate) fn what_somebody_takes_away_is_made_anew() {
             let before = ways();
             let has = |words: &str| before.iter().any(|line| line.contains(words));
             assert!(has("10.64.0.77 via") && has("fwmark 0x5a100001"), "{before:#?}");
-            // As systemd-networkd does when it starts, and as people do.
+            // Delete the configuration, as an operator or a starting systemd-networkd might.
             let rules = "ip rule | sed -n 's/^\\(5[0-9]*\\):.*/\\1/p' | while read -r one; do ip rule del pref $one; done";
             for harm in [
                 rules,
@@ -553,7 +559,7 @@ pub(crate) fn what_somebody_takes_away_is_made_anew() {
             }
             assert!(reaches(&container, "192.0.2.2"), "{kind}");
             engine.detach("one").await.unwrap();
-            // The last network of this node: the others are still there, and nothing leads to them any more.
+            // Removing the node's last network removes the routing rules even though peers remain.
             engine
                 .apply(&Desired { overlay: desired.overlay, ..Desired::default() })
                 .await
@@ -578,7 +584,7 @@ pub(crate) fn a_host_is_as_it_was() {
     for kind in FIREWALLS {
         let dir = tempfile::tempdir().unwrap();
         fs::write(FORWARDING, "0").unwrap();
-        // One device may forward though the host as a whole does not.
+        // Forwarding can be enabled on one interface while it is disabled globally.
         fs::write("/proc/sys/net/ipv4/conf/up0/forwarding", "1").unwrap();
         let before = (ways(), settings());
         fixture::block_on(async {

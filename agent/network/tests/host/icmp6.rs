@@ -1,4 +1,4 @@
-//! Messages of ICMPv6 (RFC 4443) that no connection of a container's accounts for.
+//! Tests filtering of ICMPv6 messages (RFC 4443) that do not belong to a container's connections.
 
 use std::net::{Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::path::Path;
@@ -12,7 +12,7 @@ const OWN: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
 const NODE: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1);
 const OUTSIDE: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 2);
 const ECHO: u8 = 128;
-/// Of listeners and of neighbours: the kernel tracks none of them.
+/// MLD and neighbor discovery message types, which conntrack does not track.
 const OF_A_LINK: [u8; 8] = [130, 131, 132, 133, 134, 135, 136, 143];
 const MARK: &[u8] = b"the container's.";
 
@@ -21,7 +21,8 @@ fn raw(host: &Path, protocol: Protocol) -> UdpSocket {
     fixture::on(host, open).unwrap().into()
 }
 
-/// Behind an Authentication Header (RFC 4302): "port unreachable", of a datagram from outside to the node.
+/// Builds a "port unreachable" error for an external datagram to the node, hidden behind an
+/// Authentication Header (RFC 4302).
 fn hidden_error(from: Ipv6Addr, ports: [u16; 2]) -> Vec<u8> {
     let [client, server] = ports.map(u16::to_be_bytes);
     let header = [1, 4, 0, 0, 0, 0, 0, 0, 0x60, 0, 0, 0, 0, 24, 17, 64];
@@ -66,8 +67,8 @@ pub(crate) fn none_leaves_for_a_link_or_about_anothers_flow() {
             let mut messages = std::iter::repeat_with(|| fixture::receive(&plain).unwrap().0);
             assert_eq!(messages.find(|one| one.ends_with(MARK)).unwrap()[0], ECHO, "{kind}");
             hidden.set_nonblocking(true).unwrap();
-            assert!(hidden.recv(&mut [0]).is_err(), "{kind}: the error has left");
-            // Nor does anybody begin a flow behind that header.
+            assert!(hidden.recv(&mut [0]).is_err(), "{kind}: the forged ICMPv6 error was forwarded");
+            // Packets behind an Authentication Header must not create conntrack entries either.
             let datagram = [&[17, 2][..], &[0; 14], &[0, 1, 0x1e, 0x62, 0, 8, 0, 0]].concat();
             std::fs::write("/proc/sys/net/netfilter/nf_conntrack_checksum", "0").unwrap();
             for from in [&container, &outside] {

@@ -1,5 +1,6 @@
-//! 500 services with five endpoints each, asked by real connections: each service's address and published
-//! port leads to its own endpoints, to all of them alike, and to what they are now. With either firewall.
+//! Tests load balancing with real connections to 500 services of five endpoints each. Every VIP and
+//! published port must distribute connections evenly over the service's current endpoints, with
+//! both firewall backends.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -17,11 +18,11 @@ use crate::fixture::{self, FIREWALLS, namespace, network, run, run_in};
 
 const SERVICES: u32 = 500;
 const ENDPOINTS: u32 = 5;
-/// Every so many is asked.
+/// Sampling stride: every nth service is tested.
 const SAMPLE: usize = 25;
-/// Connections to one service, for how alike its endpoints have their parts.
+/// Number of connections to one service in the distribution check.
 const MANY: usize = 3000;
-/// Of 600 each; in percent.
+/// Allowed deviation from an even share of connections, in percent.
 const TOLERANCE: usize = 2;
 const PORT: u16 = 80;
 const FIRST_PUBLISHED: u16 = 20_000;
@@ -43,7 +44,7 @@ fn endpoint(slot: u32, address: Ipv4Addr) -> Endpoint {
     }
 }
 
-/// With an address, a published port, and addresses of endpoints.
+/// Builds a service with a VIP, a published port and endpoints.
 fn service(number: u32) -> Service {
     let first = number * (ENDPOINTS + 1);
     let port = PublishedPort {
@@ -69,18 +70,18 @@ fn addresses(service: &Service) -> Vec<Ipv4Addr> {
     service.endpoints.iter().map(|endpoint| endpoint.addresses["net"]).collect()
 }
 
-/// Tells each client which address it has come to.
+/// Replies to each connection with the local address that accepted it.
 fn serve() {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).unwrap();
     for stream in listener.incoming() {
         let mut stream = stream.unwrap();
         let own = stream.local_addr().unwrap().ip();
-        // A client that has gone asks once more, or fails by itself.
+        // A write failure is detected on the client side.
         let _ = stream.write_all(own.to_string().as_bytes());
     }
 }
 
-/// How often each endpoint answers, of so many connections one after the other.
+/// Opens `count` sequential connections and counts the responses from each endpoint.
 fn ask(to: SocketAddr, count: usize) -> BTreeMap<Ipv4Addr, usize> {
     let mut answers = BTreeMap::new();
     for _ in 0..count {
@@ -93,16 +94,16 @@ fn ask(to: SocketAddr, count: usize) -> BTreeMap<Ipv4Addr, usize> {
     answers
 }
 
-/// Whom to ask, how often, and whom to tell.
+/// Target address, number of connections, and channel for the result.
 type Question = (SocketAddr, usize, Sender<BTreeMap<Ipv4Addr, usize>>);
 
-/// Clients of services, on the node and outside.
+/// Test clients on the node and on an external host.
 struct Clients {
     outside: Sender<Question>,
 }
 
 impl Clients {
-    /// In a namespace at the other end of a link.
+    /// Starts the external client in a namespace connected by a veth pair.
     fn start() -> Self {
         let (outside, questions): (_, Receiver<Question>) = channel();
         let namespace = namespace(move || {
@@ -126,13 +127,13 @@ impl Clients {
         told.recv().unwrap()
     }
 
-    /// From the node itself.
+    /// Connects to the service's VIP from the node itself.
     fn by_address(&self, service: &Service, count: usize) -> BTreeMap<Ipv4Addr, usize> {
         ask((service.vips["net"], PORT).into(), count)
     }
 }
 
-/// The namespace of all containers whose endpoints are asked has these addresses.
+/// Attaches one namespace that stands in for all tested endpoints and assigns it their addresses.
 async fn place(engine: &Engine, namespace: &Path, own: &[Ipv4Addr]) {
     let settings = InterfaceSettings { is_router: true, ..InterfaceSettings::default() };
     let request = AttachRequest { network: network(), address: own[0], mtu: None, settings };
@@ -149,7 +150,7 @@ async fn place(engine: &Engine, namespace: &Path, own: &[Ipv4Addr]) {
 
 fn assert_alike(what: &str, answers: &BTreeMap<Ipv4Addr, usize>, endpoints: &[Ipv4Addr]) {
     println!("{what}: {:?}", answers.values().collect::<Vec<_>>());
-    assert!(answers.keys().eq(endpoints), "{what}: {answers:?} and not {endpoints:?}");
+    assert!(answers.keys().eq(endpoints), "{what}: got {answers:?}, expected {endpoints:?}");
     let part = MANY / endpoints.len();
     let is_alike = |count: &usize| count.abs_diff(part) * 100 <= part * TOLERANCE;
     assert!(answers.values().all(is_alike), "{what}: {answers:?}");
@@ -168,7 +169,7 @@ async fn check(kind: FirewallKind, clients: &Clients, containers: &Path) {
     assert!(report.ports.is_empty(), "{report:?}");
     println!("{kind}: {SERVICES} services after {:.2} s", begin.elapsed().as_secs_f64());
     let sample: Vec<usize> = (0..desired.services.len()).step_by(SAMPLE).collect();
-    // One more, which is nobody's yet.
+    // An extra address that no service uses yet.
     let spare = address(SERVICES * (ENDPOINTS + 1));
     let asked = sample.iter().flat_map(|number| addresses(&desired.services[*number]));
     let asked: Vec<Ipv4Addr> = asked.chain([spare]).collect();
@@ -185,22 +186,22 @@ async fn check(kind: FirewallKind, clients: &Clients, containers: &Path) {
 
     let service = &desired.services[sample[sample.len() / 2]];
     let by_address = clients.by_address(service, MANY);
-    assert_alike(&format!("{kind}, by address"), &by_address, &addresses(service));
+    assert_alike(&format!("{kind}, by VIP"), &by_address, &addresses(service));
     let by_port = clients.by_published_port(service, MANY);
     assert_alike(&format!("{kind}, by published port"), &by_port, &addresses(service));
 
-    // Another endpoint in the place of one.
+    // Replace one endpoint.
     let last = *sample.last().unwrap();
     desired.services[last].endpoints[0] = endpoint(0, spare);
     let begin = Instant::now();
     engine.apply(&desired).await.unwrap();
-    println!("{kind}: an endpoint changes in {:.1} ms", begin.elapsed().as_secs_f64() * 1000.0);
+    println!("{kind}: endpoint updated in {:.1} ms", begin.elapsed().as_secs_f64() * 1000.0);
     let service = &desired.services[last];
     let mut expected = addresses(service);
     expected.sort_unstable();
     let count = expected.len();
     for answers in [clients.by_address(service, count), clients.by_published_port(service, count)] {
-        assert!(answers.keys().eq(&expected), "{kind}: {answers:?} and not {expected:?}");
+        assert!(answers.keys().eq(&expected), "{kind}: got {answers:?}, expected {expected:?}");
     }
     engine.remove_all().await.unwrap();
 }

@@ -1,5 +1,7 @@
-//! The engine on a host of its own, with either firewall: in network namespaces, and so without the harness's threads.
-//! Needs root.
+//! Tests the network engine on an isolated host with both firewall backends. Requires root.
+//!
+//! Each test enters a new network namespace before starting any threads, so the default test
+//! harness is not used.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
 
@@ -186,7 +188,7 @@ const TESTS: [(&str, fn()); 43] = [
     ),
 ];
 
-/// Why they can't run here.
+/// Returns the first missing prerequisite, if any.
 fn lack() -> Option<String> {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     if !status.lines().any(|line| line.starts_with("Uid:\t0\t")) {
@@ -206,29 +208,30 @@ fn main() {
     shoal_network::run_if_proxy(|_| Ok(()));
     let args: Vec<String> = std::env::args().skip(1).collect();
     let has = |wanted: &str| args.iter().any(|arg| arg == wanted);
-    // As cargo-nextest asks for the tests there are, and for those that are ignored.
+    // cargo-nextest uses `--list` to discover tests and `--list --ignored` to discover ignored
+    // tests.
     if has("--list") {
         let shown = if has("--ignored") { &[][..] } else { &TESTS };
         shown.iter().for_each(|(name, _)| println!("{name}: test"));
         return;
     }
     if let Some(lack) = lack() {
-        assert!(std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(), "it lacks {lack}");
-        eprintln!("SKIPPED: it lacks {lack}");
+        assert!(std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(), "missing test prerequisite: {lack}");
+        eprintln!("SKIPPED: requires {lack}");
         return;
     }
     let words: Vec<&String> = args.iter().filter(|arg| !arg.starts_with('-')).collect();
     let is_wanted = |name: &str| words.is_empty() || words.iter().any(|word| name.contains(*word));
     let wanted: Vec<_> = TESTS.into_iter().filter(|(name, _)| is_wanted(name)).collect();
     if let [(_, test)] = wanted[..] {
-        // Before there are threads: all of them are to be in it, but for those with one of their own.
+        // Unshare before spawning threads so that all threads inherit the namespace.
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
         fixture::run("ip", &["link", "set", "lo", "up"]);
         return test();
     }
-    // Each on a host of its own.
+    // Run each test in its own process and network namespace.
     for (name, _) in wanted {
         let done = Command::new(std::env::current_exe().unwrap()).arg(name).status().unwrap();
-        assert!(done.success(), "{name} has failed");
+        assert!(done.success(), "{name} failed");
     }
 }

@@ -1,4 +1,5 @@
-//! What a container gets by sending from ports and addresses that are not its own.
+//! Tests that a container cannot hijack traffic by sending from ports or addresses it does not own
+//! (port shadowing).
 
 use std::fs;
 use std::io::ErrorKind;
@@ -13,11 +14,11 @@ use crate::fixture::{self, FIREWALLS, attach, idle, neighbour, network, run_in, 
 pub(crate) const SERVER: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
 pub(crate) const THIEF: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 10);
 pub(crate) const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
-/// Codes of ICMP's "destination unreachable".
+/// ICMP "destination unreachable" codes.
 const PORT_UNREACHABLE: u8 = 3;
 const FRAGMENTATION_NEEDED: u8 = 4;
 
-/// With UDP ports that lead to the same of the server's.
+/// Returns a desired state that publishes each UDP port to the same port on the server container.
 pub(crate) fn publishing(ports: &[u16]) -> Desired {
     let port = |port: &u16| PublishedPort {
         protocol: Protocol::Udp,
@@ -56,7 +57,8 @@ pub(crate) fn raw(host: &Path, protocol: rustix::net::Protocol) -> UdpSocket {
     fixture::on(host, open).unwrap().into()
 }
 
-/// Whom a client outside hears from, when that port of a container sends to it.
+/// Sends a datagram from `port` in the container and returns the source address that the external
+/// client sees.
 fn seen(client: &UdpSocket, container: &Path, port: u16) -> SocketAddr {
     socket(container, port)
         .send_to(&[], ("192.0.2.2", client.local_addr().unwrap().port()))
@@ -80,24 +82,24 @@ pub(crate) fn no_container_leaves_by_a_port_that_another_serves_at() {
                 let left_by = seen(&client, &thief, port).port();
                 assert!((41_642..65_000).contains(&left_by), "{kind}: {port} as {left_by}");
             }
-            assert_eq!(seen(&client, &server, 5060), (NODE, 5060).into(), "{kind}: it is its own");
+            assert_eq!(seen(&client, &server, 5060), (NODE, 5060).into(), "{kind}: the server should keep its published source port");
 
-            // One that is published after somebody has left by it.
+            // Publish a port that another container already uses as its masqueraded source port.
             let client = socket(&outside, 0);
             assert_eq!(seen(&client, &thief, 50_000).port(), 50_000, "{kind}");
             engine.apply(&publishing(&[50_000])).await.unwrap();
             let served = socket(&server, 50_000);
             served.set_nonblocking(true).unwrap();
             let comes = || client.send_to(&[], (NODE, 50_000)).and_then(|_| served.recv(&mut []));
-            until(&format!("{kind}: the server is asked"), comes, Result::is_ok).await.unwrap();
+            until(&format!("{kind}: the server receives the datagram"), comes, Result::is_ok).await.unwrap();
 
-            // A server that sends before its port leads to it.
+            // The server sends from a port before that port is published.
             assert_ne!(seen(&client, &server, 5061).port(), 5061, "{kind}");
             engine.apply(&publishing(&[5061])).await.unwrap();
             let left_by = || seen(&client, &server, 5061).port();
-            until(&format!("{kind}: it has its own"), left_by, |port| *port == 5061).await;
+            until(&format!("{kind}: the server sends from its published port"), left_by, |port| *port == 5061).await;
 
-            // GRE, which has no ports.
+            // GRE has no ports.
             let peer = raw(&outside, ipproto::GRE);
             raw(&thief, ipproto::GRE).send_to(&[0; 4], "192.0.2.2:0").unwrap();
             seen(&client, &thief, 0);
@@ -111,7 +113,8 @@ pub(crate) fn no_container_leaves_by_a_port_that_another_serves_at() {
     }
 }
 
-/// The kernel moves a flow that meets another to any port; a rule of the test's says to which.
+/// The kernel remaps a colliding flow to an arbitrary source port. The test forces the choice with
+/// an SNAT rule.
 pub(crate) fn no_program_of_the_nodes_is_moved_to_a_published_port() {
     let outside = neighbour("up0", "192.0.2");
     let moves = "table ip moves { chain out { type nat hook postrouting priority 99; udp sport 7001 snat to :5060; }; }";
@@ -126,7 +129,7 @@ pub(crate) fn no_program_of_the_nodes_is_moved_to_a_published_port() {
             let to = ("192.0.2.2", client.local_addr().unwrap().port());
             UdpSocket::bind((network().gateway, 0)).unwrap().send_to(&[], to).unwrap();
             let seen_as = fixture::receive(&client).unwrap().1.ip();
-            assert_eq!(seen_as, network().gateway, "{kind}: it meets none of its own");
+            assert_eq!(seen_as, network().gateway, "{kind}: host traffic should not be masqueraded");
 
             let (thief, served) = (UdpSocket::bind((NODE, 7001)).unwrap(), socket(&server, 5060));
             let _ = thief.send_to(&[], to);
@@ -142,7 +145,7 @@ pub(crate) fn no_program_of_the_nodes_is_moved_to_a_published_port() {
     }
 }
 
-/// By a service's address and by its endpoint's, from one port.
+/// Causes collisions by sending from one source port to both a service's VIP and its endpoint.
 pub(crate) fn flows_of_a_program_that_meet_stay_among_the_high_ports() {
     let vip = Ipv4Addr::new(10, 64, 0, 2);
     let mut desired = publishing(&[]);
@@ -162,7 +165,7 @@ pub(crate) fn flows_of_a_program_that_meet_stay_among_the_high_ports() {
                         own.send_to(&[], (to, 7000)).unwrap();
                         fixture::receive(&served).unwrap().1.port()
                     });
-                    assert!(moved >= 32_768, "{kind}: to {moved}");
+                    assert!(moved >= 32_768, "{kind}: remapped to port {moved}");
                 }
             }
             engine.detach("server").await.unwrap();
@@ -186,7 +189,7 @@ pub(crate) fn nothing_is_answered_to_the_next_with_an_address() {
         engine.apply(&next).await.unwrap();
         let host = UdpSocket::bind(left_by).unwrap();
         client.send_to(&[], left_by).unwrap();
-        fixture::receive(&host).expect("the port is the node's again");
+        fixture::receive(&host).expect("the host should receive on the port again");
         engine.detach("one").await.unwrap();
         engine.remove_all().await.unwrap();
     });
@@ -209,17 +212,18 @@ pub(crate) fn no_flow_of_a_published_port_outlives_either_end() {
         desired.containers[1].id = "next".to_owned();
         engine.apply(&desired).await.unwrap();
         served.send_to(&[], client).unwrap();
-        // Which the rules let pass on one network alone.
-        assert_eq!(fixture::receive(&asking).unwrap().1.ip(), SERVER, "it is no answer any more");
+        // The firewall only allows such direct traffic within one network.
+        assert_eq!(fixture::receive(&asking).unwrap().1.ip(), SERVER, "the packet should no longer match the old flow");
 
-        // The server's client, when a container has that address which is an endpoint too, and publishes nothing.
+        // Reassign the server's address to an endpoint that publishes no ports. The external client
+        // must not reach it.
         let client = socket(&outside, 0);
         client.send_to(b"first", (NODE, 7000)).unwrap();
         fixture::receive(&served).unwrap();
         (desired.containers[0].id, desired.services[0].ports) = ("last".to_owned(), Vec::new());
         engine.apply(&desired).await.unwrap();
         client.send_to(b"client's", (NODE, 7000)).unwrap();
-        assert!(fixture::reaches(&outside, "192.0.2.1"), "it has come by now");
+        assert!(fixture::reaches(&outside, "192.0.2.1"), "the node should be reachable after the datagram was sent");
         asking.send_to(b"neighbour's", (SERVER, 7000)).unwrap();
         assert_eq!(fixture::receive(&served).unwrap().0, b"neighbour's");
         for one in ["one", "thief"] {
@@ -229,7 +233,8 @@ pub(crate) fn no_flow_of_a_published_port_outlives_either_end() {
     });
 }
 
-/// Its port may become the nodes' when its checksum is made.
+/// Checksum offload could rewrite the destination port of an encapsulated packet to the overlay
+/// port.
 pub(crate) fn nothing_wrapped_leaves_for_any_port() {
     let outside = neighbour("up0", "192.0.2");
     let node = socket(&outside, 9);
@@ -254,7 +259,7 @@ pub(crate) fn nothing_wrapped_leaves_for_any_port() {
     }
 }
 
-/// "Port unreachable" (RFC 792), of a datagram between these.
+/// Builds an ICMP "destination unreachable" message (RFC 792) for a datagram from `from` to `to`.
 fn error_about(code: u8, from: SocketAddrV4, to: SocketAddrV4) -> Vec<u8> {
     let mut error = vec![3, code, 0, 0, 0, 0, 2, 88, 0x45, 0, 0, 28, 0, 0, 0, 0, 64, 17, 0, 0];
     error.extend([from, to].iter().flat_map(|end| end.ip().octets()));
@@ -283,9 +288,10 @@ pub(crate) fn a_container_tells_of_errors_of_its_own_alone() {
             let SocketAddr::V4(client) = fixture::receive(&host).unwrap().1 else { panic!("IPv6") };
             let error = error_about(PORT_UNREACHABLE, client, SocketAddrV4::new(NODE, 7777));
             raw(&server, ipproto::ICMP).send_to(&error, client).unwrap();
-            // Nobody listens there, and its kernel says so.
+            // Nothing listens on the published port, so the container sends a legitimate ICMP
+            // error.
             let is_refused = || own.send(&[]).is_err();
-            until(&format!("{kind}: its own error comes"), is_refused, |is| *is).await;
+            until(&format!("{kind}: the ICMP error for the container's own flow arrives"), is_refused, |is| *is).await;
             assert!(others.take_error().unwrap().is_none(), "{kind}");
             engine.detach("server").await.unwrap();
             engine.remove_all().await.unwrap();
@@ -310,7 +316,7 @@ pub(crate) fn no_container_has_others_send_small_pieces_to_its_node() {
             raw(&server, ipproto::ICMP).send_to(&error, from).unwrap();
         }
         let told = || client.take_error().unwrap().map(|error| error.kind());
-        until("the second has come", told, |kind| *kind == Some(ErrorKind::ConnectionRefused))
+        until("the port unreachable error arrives", told, |kind| *kind == Some(ErrorKind::ConnectionRefused))
             .await;
         let way = fixture::on(&outside, || fixture::run("ip", &["route", "get", "192.0.2.1"]));
         assert!(!way.contains("mtu"), "{way}");
@@ -319,7 +325,8 @@ pub(crate) fn no_container_has_others_send_small_pieces_to_its_node() {
     });
 }
 
-/// The kernel lets it pass unchecked, for DHCP. It is of no network, and an answer to it goes to the host's loopback.
+/// The kernel accepts source address 0.0.0.0 unchecked, for DHCP. The address belongs to no
+/// network, and replies to it go to the host's loopback interface.
 pub(crate) fn no_container_sends_from_no_address() {
     for kind in FIREWALLS {
         let dir = tempfile::tempdir().unwrap();
@@ -335,7 +342,8 @@ pub(crate) fn no_container_sends_from_no_address() {
             let first = fixture::receive(&host).unwrap().1.ip();
             assert_eq!(first, THIEF, "{kind}");
 
-            // Nor is it the server of a host that asks on each of its devices.
+            // The container also cannot act as a DHCP server for a host that broadcasts on every
+            // interface.
             let (server, client) = (socket(&thief, 67), UdpSocket::bind("0.0.0.0:68").unwrap());
             let asks = format!(
                 "set -- $(ip route get {THIEF}); busybox udhcpc -i $3 -n -t 1 -T 1 -s /bin/true || true"
@@ -363,7 +371,7 @@ pub(crate) fn datagrams_follow_a_port_that_is_another_services() {
         let mut desired = publishing(&[7000]);
         let mut second = Service { id: "next".to_owned(), ..desired.services[0].clone() };
         second.endpoints[0].addresses.insert("net".to_owned(), THIEF);
-        // Neither sends from the port that it is published at.
+        // Use a target port that differs from the published port for both services.
         desired.services[0].ports[0].target = 7;
         second.ports.clear();
         desired.services.push(second);
@@ -379,9 +387,10 @@ pub(crate) fn datagrams_follow_a_port_that_is_another_services() {
         engine.apply(&desired).await.unwrap();
         after.set_nonblocking(true).unwrap();
         let ask = || client.send_to(&[], (NODE, 7000)).is_ok() && after.recv(&mut [0]).is_ok();
-        until("the other service is asked", ask, |is_asked| *is_asked).await;
+        until("the second service receives the datagram", ask, |is_asked| *is_asked).await;
 
-        // Who has sent to a port before it was published is led like any other: as himself, and not by the proxy.
+        // A client that sent to the port before it was published must still be forwarded by DNAT
+        // with its source preserved, not through the proxy.
         client.send_to(&[], (NODE, 7001)).unwrap();
         let late = PublishedPort { published: 7001, ..desired.services[1].ports[0].clone() };
         desired.services[0].ports.push(late);
@@ -392,7 +401,7 @@ pub(crate) fn datagrams_follow_a_port_that_is_another_services() {
             before.recv_from(&mut [0]).ok().map(|(_, from)| from.port())
         };
         let own = client.local_addr().unwrap().port();
-        until("he is seen as himself", sender, |port| *port == Some(own)).await;
+        until("the client's source port is preserved", sender, |port| *port == Some(own)).await;
         for one in ["one", "thief"] {
             engine.detach(one).await.unwrap();
         }
@@ -400,7 +409,8 @@ pub(crate) fn datagrams_follow_a_port_that_is_another_services() {
     });
 }
 
-/// Who can forge a client's first packet would come to that client's port from the node's published one.
+/// Otherwise an attacker who spoofs a client's SYN could connect to that client's port from the
+/// node's published port.
 pub(crate) fn no_answer_begins_a_connection() {
     let outside = neighbour("up0", "192.0.2");
     let begin = |host: &Path, port: u16, to: SocketAddrV4| {
@@ -426,7 +436,7 @@ pub(crate) fn no_answer_begins_a_connection() {
             run_in(&server, "nft", &[deaf]);
             let _client = begin(&outside, port, SocketAddrV4::new(NODE, 443));
             let flows = || fs::read_to_string("/proc/thread-self/net/nf_conntrack").unwrap();
-            until("it has come", flows, |all| all.contains(&format!("sport={port} "))).await;
+            until("the flow appears in the conntrack table", flows, |all| all.contains(&format!("sport={port} "))).await;
             let heard = raw(&outside, ipproto::TCP);
             let at = |port| SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 2), port);
             let _both = (begin(&server, 443, at(port)), begin(&server, 0, at(9)));

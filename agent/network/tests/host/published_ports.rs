@@ -1,4 +1,4 @@
-//! Published ports on a node whose programs have some of them.
+//! Tests for published ports, including conflicts with host processes.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -16,10 +16,10 @@ use crate::fixture::{self, FIREWALLS, attach, namespace, neighbour, network, run
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
 
-/// Says its word to each client, so many times.
+/// Sends `word` to each of the first `times` clients.
 fn serve(listener: TcpListener, word: &str, times: usize) {
     for client in listener.incoming().take(times) {
-        // Who has gone does not listen.
+        // The client may have disconnected.
         let _ = client.unwrap().write_all(word.as_bytes());
     }
 }
@@ -49,7 +49,7 @@ fn published(port: u16) -> PublishedPort {
     }
 }
 
-/// With a service whose task is on this node.
+/// Returns a desired state with one service that publishes `ports` and has a local task.
 fn desired(ports: Vec<PublishedPort>) -> Desired {
     let endpoint = Endpoint {
         task: "task".to_owned(),
@@ -88,17 +88,17 @@ pub(crate) fn a_program_keeps_its_port_as_long_as_it_runs() {
             assert_eq!(
                 ask(&outside, 8081),
                 "container",
-                "{kind}: only loopback is somebody else's"
+                "{kind}: the host process only bound loopback"
             );
             let told: Vec<TakenPort> = engine.taken_ports().borrow().clone();
             let told: Vec<(u16, bool)> = told.iter().map(|one| (one.port, one.loopback)).collect();
             assert_eq!(told, [(8080, false), (8081, true)], "{kind}");
-            // The last client that the program serves.
+            // The host listener closes after this client.
             assert_eq!(ask(&outside, 8080), "program", "{kind}");
             let answer = || ask(&outside, 8080);
-            until(&format!("{kind}: it is free"), answer, |answer| answer == "container").await;
+            until(&format!("{kind}: the released port forwards to the container"), answer, |answer| answer == "container").await;
             let taken = || engine.taken_ports().borrow().len();
-            until(&format!("{kind}: only loopback is left"), taken, |count| *count == 1).await;
+            until(&format!("{kind}: only the loopback conflict remains"), taken, |count| *count == 1).await;
             engine.detach("one").await.unwrap();
             engine.remove_all().await.unwrap();
         });
@@ -120,11 +120,12 @@ pub(crate) fn a_port_that_moves_is_open_at_once() {
             engine.apply(&desired(Vec::new())).await.unwrap();
             attach(&engine, "task", &container, ADDRESS).await;
             for mode in [PortMode::Ingress, PortMode::Host] {
-                // The task has opened it before it started, and runs on while its service's ports change.
+                // The task claims the port before it starts, and keeps running while its service's
+                // ports change.
                 engine.claim_ports("task", &[port(mode, None)]).await.unwrap();
                 for host_ip in [None, loopback, None, all_of_ipv4, loopback] {
                     let moved = port(mode, host_ip);
-                    // And another one is about to start.
+                    // A second task is about to start.
                     engine.claim_ports("next", std::slice::from_ref(&moved)).await.unwrap();
                     let report = engine.apply(&desired(vec![moved])).await.unwrap();
                     assert!(report.ports.is_empty(), "{kind}, {mode:?}, {host_ip:?}: {report:?}");
@@ -132,10 +133,10 @@ pub(crate) fn a_port_that_moves_is_open_at_once() {
                     assert_eq!(ask_by_loopback(8080), "container", "{kind}, {mode:?}, {host_ip:?}");
                 }
                 engine.apply(&desired(Vec::new())).await.unwrap();
-                assert!(TcpListener::bind((Ipv4Addr::UNSPECIFIED, 8080)).is_ok(), "it is kept");
+                assert!(TcpListener::bind((Ipv4Addr::UNSPECIFIED, 8080)).is_ok(), "the port was not released");
                 engine.release_ports("task").await;
             }
-            // A single container has it at one address, and ends.
+            // A standalone container claims the port on one address and then exits.
             engine.claim_ports("single", &[port(PortMode::Host, loopback)]).await.unwrap();
             let everywhere = desired(vec![port(PortMode::Ingress, None)]);
             assert_eq!(engine.apply(&everywhere).await.unwrap().ports.len(), 1);
@@ -147,7 +148,7 @@ pub(crate) fn a_port_that_moves_is_open_at_once() {
     }
 }
 
-/// Connects, or sends something and waits for an answer.
+/// Opens a TCP connection, or sends a UDP datagram and waits for a reply.
 fn knock(protocol: Protocol, to: SocketAddr) -> io::Result<()> {
     const PATIENCE: Duration = Duration::from_secs(2);
     if protocol == Protocol::Tcp {
@@ -161,7 +162,7 @@ fn knock(protocol: Protocol, to: SocketAddr) -> io::Result<()> {
     socket.recv(&mut [0; 8]).map(drop)
 }
 
-/// All that do not refuse.
+/// Probes `port` on every address and protocol, and lists the probes that were not refused.
 fn open(outside: &Path, port: u16) -> Vec<String> {
     let own = Path::new("/proc/self/ns/net");
     let asked = [
@@ -189,11 +190,11 @@ pub(crate) fn a_port_that_leads_nowhere_refuses_at_once() {
     let outside = neighbour("up0", "192.0.2");
     run("ip", &["address", "add", "2001:db8::1/64", "dev", "up0", "nodad"]);
     run_in(&outside, "ip", &["address", "add", "2001:db8::2/64", "dev", "up0", "nodad"]);
-    // One after the other asks here.
+    // Disable ICMP rate limits because the probes are sent back to back.
     for limit in ["ipv4/icmp_ratelimit", "ipv6/icmp/ratelimit"] {
         fs::write(Path::new("/proc/sys/net").join(limit), "0").unwrap();
     }
-    // A host may leave out all that it has no rule for.
+    // Simulate a host firewall with a default drop policy.
     run("iptables", &["-A", "INPUT", "-i", "lo", "-j", "ACCEPT"]);
     run("iptables", &["-P", "INPUT", "DROP"]);
     let both =
@@ -208,14 +209,14 @@ pub(crate) fn a_port_that_leads_nowhere_refuses_at_once() {
             let mut desired = desired(both(published(8080)).into());
             desired.networks = vec![network];
             desired.services[0].endpoints.clear();
-            // Somebody is about to start.
+            // A container that is about to start claims a port.
             let next = both(PublishedPort { mode: PortMode::Host, ..published(9090) });
             engine.claim_ports("next", &next).await.unwrap();
             engine.apply(&desired).await.unwrap();
             for port in [8080, 9090] {
                 assert_eq!(open(&outside, port), Vec::<String>::new(), "{kind}");
             }
-            // He does not, and somebody else has the port.
+            // The container never starts, and a host process binds the port.
             engine.release_ports("next").await;
             let program = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 9090)).unwrap();
             TcpStream::connect((Ipv4Addr::LOCALHOST, 9090)).unwrap();
@@ -256,7 +257,7 @@ pub(crate) fn what_is_open_goes_on_when_its_port_leads_nowhere() {
     }
 }
 
-/// Two ends of a connection by a port of the node's.
+/// Connects to `to` from namespace `from` and returns the client and server streams.
 fn connect(from: &Path, to: &'static str, listener: &TcpListener) -> (TcpStream, TcpStream) {
     let client = fixture::on(from, move || TcpStream::connect(to).unwrap());
     client.set_nonblocking(true).unwrap();
@@ -291,7 +292,7 @@ pub(crate) fn the_nodes_connections_end_with_their_container() {
                 .await
                 .unwrap();
             for (client, _) in &open {
-                until("it is over", || is_over(client), |is| *is).await;
+                until("the connection is closed", || is_over(client), |is| *is).await;
             }
             engine.remove_all().await.unwrap();
         });
@@ -311,7 +312,7 @@ pub(crate) fn connections_end_with_their_port() {
             let (lost, _server) = connect(&outside, "192.0.2.1:8080", &listener);
             let (mut kept, mut server) = connect(&outside, "192.0.2.1:9090", &listener);
             engine.apply(&with_container(&[9090])).await.unwrap();
-            until("it is over", || (&lost).write(b"a").is_err(), |is| *is).await;
+            until("the connection is closed", || (&lost).write(b"a").is_err(), |is| *is).await;
             kept.write_all(b"a").and_then(|()| server.read_exact(&mut [0])).unwrap();
             engine.detach("task").await.unwrap();
             engine.remove_all().await.unwrap();

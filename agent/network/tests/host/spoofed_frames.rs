@@ -1,4 +1,4 @@
-//! Frames that a container makes by itself, under addresses of others.
+//! Tests that raw frames with spoofed addresses or checksum offsets from a container are filtered.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, Ipv6Addr, TcpStream, UdpSocket};
@@ -20,12 +20,13 @@ const OUTSIDE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
 
 sockopt_impl!(VnetHeader, SetOnly, libc::SOL_PACKET, libc::PACKET_VNET_HDR, bool);
 
-/// Sends a packet of an `EtherType` to a hardware address.
+/// Sends a packet with the given `EtherType` to a MAC address.
 fn send(host: &Path, link: &'static str, kind: u16, packet: &[u8], to: [u8; 6]) {
     send_unfinished(host, link, (kind, packet), to, None);
 }
 
-/// The same; `checksum` is the place in the packet where one is still to be put (`struct virtio_net_hdr`).
+/// Sends a raw frame. `checksum` is the packet offset at which to request checksum offload
+/// (`struct virtio_net_hdr`).
 fn send_unfinished(
     host: &Path,
     link: &'static str,
@@ -45,7 +46,7 @@ fn send_unfinished(
     });
 }
 
-/// The hardware address of the host's end of the link that leads to an address.
+/// Returns the MAC address of the host interface that routes to `address`.
 fn end_towards(address: Ipv4Addr) -> [u8; 6] {
     let route = run("ip", &["route", "get", &address.to_string()]);
     let device = route.split_whitespace().skip_while(|word| *word != "dev").nth(1).unwrap();
@@ -53,7 +54,7 @@ fn end_towards(address: Ipv4Addr) -> [u8; 6] {
     own.find_map(|one| one.address?.as_link_addr()?.addr()).unwrap()
 }
 
-/// A half of a datagram of 16 bytes from the neighbour to the node's port 7000.
+/// Builds one of the two fragments of a 16-byte datagram from the neighbor to the node's port 7000.
 fn fragment(is_first: bool, text: [u8; 8]) -> Vec<u8> {
     let (place, data) = match is_first {
         true => ([0x20, 0], [[0, 1, 0x1b, 0x58, 0, 24, 0, 0], text].concat()),
@@ -62,13 +63,14 @@ fn fragment(is_first: bool, text: [u8; 8]) -> Vec<u8> {
     fixture::packet(OUTSIDE, NODE, place, &data)
 }
 
-/// With an option for each hop that nobody knows, and that its sender is to be told of (RFC 8200, section 4.2).
+/// Builds an IPv6 packet with an unknown hop-by-hop option that triggers an ICMP error to the
+/// sender (RFC 8200, section 4.2).
 fn with_strange_option(from: Ipv6Addr, to: Ipv6Addr) -> Vec<u8> {
     let options = [59, 0, 0x9e, 4, 0, 0, 0, 0];
     [&[0x60, 0, 0, 0, 0, 8, 0, 64][..], &from.octets(), &to.octets(), &options].concat()
 }
 
-/// From the container to the node, with options that do nothing.
+/// Builds an IPv4 packet with no-op options from the container to the node.
 fn with_options(data: &[u8]) -> Vec<u8> {
     let mut packet = fixture::packet(OWN, NODE, [0, 0], &[&[1, 1, 1, 0], data].concat());
     (packet[0], packet[10], packet[11]) = (0x46, 0, 0);
@@ -135,7 +137,7 @@ pub(crate) fn no_checksum_is_put_where_a_container_says() {
             let request = AttachRequest { network: network(), address: OWN, mtu: None, settings };
             engine.attach("one", &container, &[request]).await.unwrap();
             if !is_router {
-                // Whole, and with nothing behind them.
+                // Send packets with IP options, with and without a payload.
                 let raw =
                     crate::port_shadowing::raw(Path::new("/proc/thread-self/ns/net"), ipproto::UDP);
                 for data in [&[0, 1, 0x1b, 0x58, 0, 9, 0, 0, b'o'][..], &[]] {
@@ -145,13 +147,14 @@ pub(crate) fn no_checksum_is_put_where_a_container_says() {
                 send(&container, "eth0", 0x0800, &plain, end_towards(OWN));
                 assert_eq!(fixture::receive(&raw).unwrap().0[0], 0x45);
             }
-            // Unfinished at its port, and whole.
+            // Send one packet with checksum offload aimed at the destination port, then a normal
+            // packet.
             for (text, checksum) in [(b'u', Some(22)), (b'w', None)] {
                 let packet =
                     fixture::packet(OWN, NODE, [0, 0], &[0, 1, 0x1b, 0x58, 0, 9, 0, 0, text]);
                 send_unfinished(&container, "eth0", (0x0800, &packet), end_towards(OWN), checksum);
             }
-            assert_eq!(fixture::receive(&host).unwrap().0, first, "a router: {is_router}");
+            assert_eq!(fixture::receive(&host).unwrap().0, first, "is_router: {is_router}");
             if is_router {
                 fixture::receive(&host).unwrap();
             }
@@ -161,7 +164,7 @@ pub(crate) fn no_checksum_is_put_where_a_container_says() {
     });
 }
 
-/// What a container passes on has no socket, as the segments have that its kernel cuts.
+/// Packets that a container forwards have no owning socket, like packets that the kernel segments.
 pub(crate) fn nor_in_ipv6_that_has_no_socket() {
     let _outside = neighbour("up0", "192.0.2");
     let dual = Network { subnet6: Some("fd00:64::/64".parse().unwrap()), ..network() };
@@ -215,7 +218,7 @@ pub(crate) fn nor_in_ipv6_that_has_no_socket() {
         fixture::on(&container, move || UdpSocket::bind("[::]:0")?.send_to(b"6", (gateway, 7000)))
             .unwrap();
         assert_eq!(fixture::receive(&host).unwrap().0, b"6");
-        // The kernel's own reset has none either.
+        // A TCP reset from the kernel has no socket either, and must still pass.
         let refused = TcpStream::connect_timeout(&(own, 9).into(), Duration::from_secs(20));
         assert_eq!(refused.unwrap_err().kind(), ErrorKind::ConnectionRefused);
         engine.detach("one").await.unwrap();
@@ -223,7 +226,7 @@ pub(crate) fn nor_in_ipv6_that_has_no_socket() {
     });
 }
 
-/// A container that runs, and may, brings its own end up as soon as it is there.
+/// A running container with NET_ADMIN can bring its end of the veth pair up as soon as it appears.
 pub(crate) fn a_link_carries_nothing_before_it_is_filtered() {
     let dir = tempfile::tempdir().unwrap();
     fixture::block_on(async {

@@ -1,4 +1,4 @@
-//! Packets that are part of no connection which the kernel has seen begin.
+//! Tests for packets that belong to no connection tracked by conntrack.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::path::Path;
@@ -16,7 +16,7 @@ const RST: u8 = 4;
 const PSH: u8 = 8;
 const ACK: u8 = 16;
 
-/// Sends and receives segments of TCP, on a host whose kernel says nothing to them.
+/// A raw socket for TCP segments, in a namespace where the kernel's own resets are suppressed.
 struct Wire {
     socket: UdpSocket,
     from: Ipv4Addr,
@@ -30,7 +30,7 @@ impl Wire {
         Self { socket: raw(host, ipproto::TCP), from, to }
     }
 
-    /// RFC 9293, section 3.1. Both sides begin at number 0.
+    /// Sends a TCP segment (RFC 9293, section 3.1). Both sides use initial sequence number 0.
     fn send(&self, [from, to]: [u16; 2], flags: u8) {
         let (number, next) = (u16::from(flags & SYN == 0), u16::from(flags & ACK != 0));
         let mut words = [from, to, 0, number, 0, next, 0x5000 | u16::from(flags), 9999, 0, 0];
@@ -41,12 +41,13 @@ impl Wire {
     }
 }
 
-/// Those of the next segment that comes.
+/// Returns the TCP flags of the next received segment.
 fn flags(socket: &UdpSocket) -> u8 {
     fixture::receive(socket).unwrap().0[33]
 }
 
-/// The server may have such a connection with the host, from before the rules, or with a container that has gone.
+/// The remote server may have a matching connection with a removed container, or with the host from
+/// before the rules were applied.
 pub(crate) fn no_container_goes_on_with_a_connection_that_it_has_not_begun() {
     let outside = neighbour("up0", "192.0.2");
     for (kind, port) in FIREWALLS.into_iter().zip(40_000..) {
@@ -65,9 +66,10 @@ pub(crate) fn no_container_goes_on_with_a_connection_that_it_has_not_begun() {
             thief.send([port, 81], FIN | ACK);
             thief.send([port, 82], SYN);
             assert_eq!(flags(&server.socket), SYN, "{kind}");
-            assert_eq!(flags(&thief.socket), RST, "{kind}: an honest one would wait");
+            assert_eq!(flags(&thief.socket), RST, "{kind}: expected a reset so that a legitimate sender does not hang");
 
-            // An honest one needs the second, to end what is left of an old connection (RFC 9293, section 3.5.1).
+            // A legitimate client needs the bare ACK to reset a half-open connection (RFC 9293,
+            // section 3.5.1).
             server.send([82, port], PSH | ACK);
             server.send([82, port], ACK);
             assert_eq!(flags(&thief.socket), ACK, "{kind}");
@@ -77,20 +79,20 @@ pub(crate) fn no_container_goes_on_with_a_connection_that_it_has_not_begun() {
             thief.send([port, 83], SYN);
             assert_eq!(flags(&server.socket), SYN, "{kind}");
 
-            // The end of a handshake may be that of the connection too.
+            // The final ACK of a handshake may also carry FIN.
             server.send([83, port], SYN | ACK);
             thief.send([port, 83], FIN | ACK);
             assert_eq!(flags(&server.socket), FIN | ACK, "{kind}");
 
             server.send([84, 33_000], ACK);
-            assert_eq!(flags(&server.socket), RST, "{kind}: by a published port");
+            assert_eq!(flags(&server.socket), RST, "{kind}: expected a reset from the published port");
             engine.detach("thief").await.unwrap();
             engine.remove_all().await.unwrap();
         });
     }
 }
 
-/// No rule leads them, and the proxy would pass them on as the node's own.
+/// Invalid packets bypass DNAT, and the proxy would forward them with the node's source address.
 pub(crate) fn no_invalid_packet_comes_to_a_published_port_of_the_nodes() {
     let outside = neighbour("up0", "192.0.2");
     for kind in FIREWALLS {

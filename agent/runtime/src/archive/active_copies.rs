@@ -1,5 +1,5 @@
-//! The processes that have containers' files mounted or in view. A container's start waits for them, but not
-//! for ever: whoever they work for may take an archive slowly, or not at all.
+//! Tracks the helper processes that access container filesystems. Starting a container waits for
+//! them, but with a timeout, because a client may stall a copy indefinitely.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -11,26 +11,27 @@ use std::time::{Duration, Instant};
 use crate::rootfs::upperdir_lock::{self, Mounted};
 use crate::sys::Process;
 
-/// How long a start waits for them.
+/// How long a container start waits for active copies.
 const PATIENCE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Device and inode: the next attempt has the same layer by another path.
+/// A layer's device and inode. The next task attempt may use the same layer under another path.
 type Layer = (u64, u64);
 
 #[derive(Default)]
 pub(crate) struct Copies(Mutex<Vec<(Layer, Weak<Copier>)>>);
 
-/// A process, for as long as somebody waits for its end.
+/// A helper process, tracked for as long as its owner holds it.
 #[derive(Debug)]
 pub(super) struct Copier {
     process: Process,
-    /// Until the process has the files in view itself, and longer: nobody hears when that is.
+    /// The mount claim. It is held for the whole copy, because the helper does not report when it
+    /// has mounted the files.
     claim: Mutex<Option<Mounted>>,
 }
 
 impl Copies {
-    /// Remembers a process, by its handle, for as long as what is returned is there.
+    /// Tracks a helper process until the returned handle is dropped.
     pub(super) fn add(
         &self,
         layer: &Path,
@@ -45,7 +46,7 @@ impl Copies {
         Ok(copier)
     }
 
-    /// Waits until nobody has the layer mounted; ends those that take too long.
+    /// Waits until the layer is no longer mounted, and terminates its helpers on timeout.
     pub(crate) fn make_way(&self, layer: &Path) -> io::Result<()> {
         let deadline = Instant::now() + PATIENCE;
         while !upperdir_lock::is_free(layer)? {
@@ -57,13 +58,13 @@ impl Copies {
         Ok(())
     }
 
-    /// Tells those to end that have the layer.
+    /// Sends SIGTERM to the helpers that use the layer.
     pub(crate) fn end(&self, layer: &Path) -> io::Result<()> {
         let layer = identify(layer)?;
         let copies = locked(&self.0);
         let of_layer = copies.iter().filter(|(of, _)| *of == layer);
         for copier in of_layer.filter_map(|(_, copier)| copier.upgrade()) {
-            // One that has ended by itself is as good.
+            // The process may already have exited.
             let _ = copier.process.signal(libc::SIGTERM);
             *locked(&copier.claim) = None;
         }

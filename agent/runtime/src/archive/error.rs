@@ -1,57 +1,57 @@
-//! Why a container's files could not be packed or unpacked.
+//! Errors from copying files into and out of containers.
 
 use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-/// Why a container's files could not be packed or unpacked. Paths are the container's.
+/// An error while packing or extracting a container's files. Paths are container paths.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum ArchiveError {
-    /// There is no such path.
-    #[error("there is no {0} in the container")]
+    /// The path does not exist.
+    #[error("{0} does not exist in the container")]
     Missing(String),
-    /// There is no folder to put something into.
-    #[error("there is no folder {0} in the container")]
+    /// The destination directory does not exist.
+    #[error("directory {0} does not exist in the container")]
     MissingFolder(String),
-    /// A folder was asked for, or is in the archive, and something else is there.
-    #[error("{0} is no folder in the container")]
+    /// A directory was expected, but the path is another type of file.
+    #[error("{0} is not a directory in the container")]
     NotAFolder(String),
-    /// Something else is in the archive, and a folder is there.
-    #[error("{0} is a folder in the container")]
+    /// The archive would replace a directory with a non-directory.
+    #[error("{0} is a directory in the container")]
     Folder(String),
-    /// A file can't be read or made.
+    /// A file cannot be read or created.
     #[error("{path}: {reason}")]
     File {
-        /// Which.
+        /// The path of the file.
         path: String,
-        /// Why not.
+        /// The cause of the failure.
         reason: String,
     },
-    /// What came is no archive, or it can't be passed on.
-    #[error("the archive: {0}")]
+    /// The archive is invalid or cannot be written.
+    #[error("archive error: {0}")]
     Archive(String),
-    /// The container's files can't be reached.
-    #[error("reach the container's files: {0}")]
+    /// The container's filesystem cannot be accessed.
+    #[error("cannot access the container's files: {0}")]
     Unreachable(String),
-    /// The container was removed; or started, and did not wait for long.
-    #[error("the container was started or removed meanwhile, and not all files are copied")]
+    /// The copy was aborted because the container was started or removed.
+    #[error("the copy is incomplete because the container was started or removed")]
     Overtaken,
-    /// The process that does it ended without a word.
-    #[error("the process for the container's files: {0}")]
+    /// The helper process failed without reporting an error.
+    #[error("the copy helper process failed: {0}")]
     Ended(String),
 }
 
 impl ArchiveError {
-    /// What happened to a file.
+    /// Returns a function that converts an I/O error on `path`.
     pub(super) fn file(path: &Path) -> impl Fn(io::Error) -> Self {
         move |error| {
             let reason = match error.raw_os_error() {
                 Some(libc::EBUSY) => {
-                    "something is mounted there; write to it from inside the container".to_owned()
+                    "cannot replace a mount point; write to it from inside the container".to_owned()
                 }
                 Some(libc::ELOOP) => {
-                    "a link of /proc, or too many links: nothing is copied through it".to_owned()
+                    "cannot copy through a /proc magic link or too many symlinks".to_owned()
                 }
                 _ => error.to_string(),
             };
@@ -59,7 +59,7 @@ impl ArchiveError {
         }
     }
 
-    /// What happened to the archive itself.
+    /// Converts an I/O error on the archive stream.
     pub(super) fn archive(error: io::Error) -> Self {
         Self::Archive(match error.get_ref().and_then(|inner| inner.source()) {
             Some(inner) => format!("{error}: {inner}"),

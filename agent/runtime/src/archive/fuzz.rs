@@ -1,4 +1,4 @@
-//! Archives that are made to break a copy into a container (see `shoal_fuzz`).
+//! Fuzz tests for copying archives into a container (see `shoal_fuzz`).
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! What is to be unpacked: standard input, for as long as the container's files are this process's to change.
+//! Interruptible standard input for the extraction helper.
 
 use std::io::{self, Read};
 use std::os::fd::{AsFd, OwnedFd};
@@ -8,7 +8,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::sys;
 
-/// Ends when this process is told to end (SIGTERM), so that it can take away what is half done.
+/// A stdin reader that fails after SIGTERM, so that the helper can remove partial files.
 pub(super) struct Input {
     told: OwnedFd,
 }
@@ -18,7 +18,7 @@ impl Input {
         Ok(Self { told: sys::signal_fd(&[libc::SIGTERM])? })
     }
 
-    /// Whether somebody else is to have the files.
+    /// Returns whether SIGTERM has been received.
     pub(super) fn is_over(&self) -> bool {
         let mut fds = [PollFd::new(self.told.as_fd(), PollFlags::POLLIN)];
         poll(&mut fds, PollTimeout::ZERO).is_ok_and(|ready| ready > 0)
@@ -36,7 +36,7 @@ impl Read for &Input {
             }
         }
         if self.is_over() {
-            return Err(io::Error::other("it was told to end"));
+            return Err(io::Error::other("interrupted by SIGTERM"));
         }
         Ok(nix::unistd::read(&stdin, buffer)?)
     }

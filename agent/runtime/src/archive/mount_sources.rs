@@ -1,4 +1,5 @@
-//! What a container's mounts are on the host, where other containers may have had only parts of them.
+//! Maps a container's mounts to host directories, parts of which other containers may have written
+//! to.
 
 use std::io;
 use std::path::PathBuf;
@@ -6,17 +7,19 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use shoal_files::writable_dirs::Written;
 
-/// What tells a copy how far a link in a mount may lead: no further than whoever may have made it could go.
+/// The data needed to restrict symlinks during a copy. A symlink in a mount may point only to paths
+/// that its possible creator could access.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Origins {
-    /// The node's list of the folders that containers have been able to write to ([`Written`]).
+    /// The path of the node's record of container-writable directories ([`Written`]).
     pub list: PathBuf,
-    /// Each target, and the host's folder that is mounted there.
+    /// The mounts as `(container path, host directory)` pairs.
     pub mounts: Vec<(PathBuf, PathBuf)>,
 }
 
 impl Origins {
-    /// Each target, and what the list has of its folder, by paths from there. While the host's files are in view.
+    /// Returns each mount target with the record's entries relative to its source. Must be called
+    /// before the chroot.
     pub(super) fn written(&self) -> io::Result<Vec<(PathBuf, Written)>> {
         let all = Written::read(&self.list)?;
         let of_mount = |(target, source): &(PathBuf, PathBuf)| {

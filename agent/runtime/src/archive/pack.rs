@@ -1,4 +1,4 @@
-//! From a container's files to an archive.
+//! Packs container files into an archive.
 
 use std::ffi::OsStr;
 use std::io::{self, Write};
@@ -11,7 +11,7 @@ use shoal_files::{Packer, Source, Walk, kind, regular};
 
 use super::{ArchiveError, View};
 
-/// Packs what a path names; with `/.` at its end, what is in that folder.
+/// Writes an archive of `path`. A path that ends in `/.` selects only the directory's contents.
 pub(super) fn pack(
     root: &View,
     path: &Path,
@@ -55,7 +55,8 @@ pub(super) fn pack(
         let (folder, bound) = root.top(path).map_err(&failed)?;
         let mut walk = Walk::new(&folder);
         while let Some(entry) = walk.next().map_err(&failed)? {
-            // No device opens here, and /proc is the container's.
+            // A direct open is safe because the mounts are `nodev`. Reopening through /proc would
+            // use the container's /proc.
             let added = Source::of(&entry).and_then(|source| {
                 let found = source.look(&entry.found)?;
                 match (&bound, &source) {

@@ -1,4 +1,4 @@
-//! From an archive to a container's files.
+//! Extracts an archive into a container.
 
 use std::ffi::OsStr;
 use std::io::{self, BufRead, Read};
@@ -16,10 +16,10 @@ use shoal_files::{Folder, device, kind, split};
 
 use super::{ArchiveError, View};
 
-/// What a file is called until it is whole, before the number of the process that writes it.
+/// The name prefix of incomplete files, which is followed by the helper's PID.
 const UNFINISHED: &str = ".shoal-copying-";
 
-/// Unpacks an archive into a folder, or under a name that is not one's.
+/// Extracts an archive into `path` if it is a directory, and otherwise under that name.
 pub(super) fn unpack(
     root: &View,
     path: &Path,
@@ -39,7 +39,8 @@ pub(super) fn unpack(
     {
         let own = parts(entry.name());
         if own.as_os_str().is_empty() {
-            // The folder whose contents follow. One that is there stays as it is.
+            // This is the archive's root entry. An existing destination directory is left
+            // unchanged.
             if let Target::Under(path) = &target
                 && entry.kind == Kind::Directory
             {
@@ -52,13 +53,13 @@ pub(super) fn unpack(
         unpacker.add(&target.place(&own), first, entry, &mut archive)?;
     }
     unpacker.leave(None)?;
-    // Whatever follows the archive's end is taken, so that the sender is not cut off.
+    // Drain trailing data so that the sender does not get a broken pipe.
     let _ = archive.drain();
     Ok(())
 }
 
-/// Has something made beside its place, and puts it there once it is whole: whatever ends this before leaves what
-/// there was. `make` returns whether it has made anything.
+/// Creates a file under a temporary name and renames it into place, so that an interrupted copy
+/// leaves the old file intact. `make` returns whether it created anything.
 fn replace(
     folder: &Folder,
     name: &OsStr,
@@ -66,7 +67,7 @@ fn replace(
 ) -> io::Result<()> {
     let beside = format!("{UNFINISHED}{}", std::process::id());
     let remove = || unlinkat(folder, beside.as_str(), AtFlags::empty());
-    // An earlier process of that number was killed.
+    // Remove any leftover of a killed helper with the same PID.
     match remove() {
         Ok(()) | Err(Errno::NOENT) => {}
         Err(error) => return Err(error.into()),
@@ -75,31 +76,32 @@ fn replace(
         true => Ok(renameat(folder, beside.as_str(), folder, name)?),
         false => Ok(()),
     });
-    // It is there after an error, and where both are names of one file (rename(2)).
+    // The temporary name remains after an error, or if both names are hard links to one file
+    // (rename(2)).
     let _ = remove();
     put
 }
 
-/// A path of an archive without ways out of it.
+/// Strips root, `.` and `..` components from an archive path.
 fn parts(path: &Path) -> PathBuf {
     path.components().filter(|part| matches!(part, Component::Normal(_))).collect()
 }
 
-/// Where the entries go.
+/// The destination of the archive entries.
 enum Target {
-    /// Into a folder.
+    /// Extract into this directory.
     Into(PathBuf),
-    /// The first one there, under this name.
+    /// Extract the top-level entry under this name.
     Under(PathBuf),
 }
 
 impl Target {
-    /// A link is followed, as when one writes to a file.
+    /// Resolves the destination, following symlinks as a normal write would.
     fn find(root: &View, path: &Path, must_be_folder: bool) -> Result<Self, ArchiveError> {
         let place = root.place(path).map_err(ArchiveError::file(path))?;
         let missing = |path: &Path| ArchiveError::MissingFolder(path.display().to_string());
         match split(&place) {
-            // With its links, which do not lead to what is mounted in there.
+            // Keep the unresolved path so that its symlinks still cannot reach mounts inside it.
             _ if root.folder(&place).is_ok() => Ok(Self::Into(Path::new("/").join(path))),
             _ if must_be_folder => Err(missing(&Path::new("/").join(path))),
             (parent, _) if root.folder(parent).is_err() => Err(missing(parent)),
@@ -115,10 +117,10 @@ impl Target {
     }
 }
 
-/// A folder of the archive's that is being filled: its rights and times are set when the archive goes on elsewhere.
+/// A directory that is being extracted. Its mode and times are set once the archive moves past it.
 struct Begun {
     path: PathBuf,
-    /// Device and inode. Whoever may write beside it can put a link there, or another folder.
+    /// The device and inode, to detect a swap for a symlink or another directory.
     identity: (u64, u64),
     entry: Entry,
 }
@@ -127,7 +129,7 @@ impl Begun {
     fn check(&self, folder: &Folder) -> io::Result<()> {
         match identity(folder)? == self.identity {
             true => Ok(()),
-            false => Err(io::Error::other("somebody has put another folder there meanwhile")),
+            false => Err(io::Error::other("the directory was replaced during the copy")),
         }
     }
 }
@@ -140,16 +142,16 @@ fn identity(folder: &Folder) -> io::Result<(u64, u64)> {
 struct Unpacker<'a> {
     root: &'a View,
     keep_owners: bool,
-    /// Each is in the one before.
+    /// The stack of unfinished directories, outermost first.
     folders: Vec<Begun>,
-    /// The folder that was used last.
+    /// The most recently used directory.
     open: (PathBuf, Rc<Folder>),
 }
 
 impl Unpacker<'_> {
-    /// Adds an entry at a path of the container's. What is there is replaced and never written to: it may
-    /// be a pipe, a device, or one of the kernel's files. It stays until what replaces it is whole.
-    /// `first`: the file that a hard link is another name of.
+    /// Extracts an entry to a container path. An existing file is replaced atomically and never
+    /// written to, because it could be a FIFO, a device or a kernel file. `first` is the target of
+    /// a hard link.
     fn add(
         &mut self,
         path: &Path,
@@ -163,7 +165,7 @@ impl Unpacker<'_> {
         let (parent, name) = split(path);
         let folder = self.folder(parent)?;
         match folder.look(name) {
-            // Neither takes the other's place without anybody asking.
+            // Never replace a directory with a file, or a file with a directory.
             Ok(found) if kind(&found) == FileType::Directory => {
                 if !is_folder {
                     return Err(ArchiveError::Folder(path.display().to_string()));
@@ -181,7 +183,8 @@ impl Unpacker<'_> {
             }
             let made = folder.plain(Path::new(name)).and_then(|made| identity(&made));
             let identity = made.map_err(failed)?;
-            // Folders get none, and each that is begun could hold a megabyte of them.
+            // Drop these fields: directories get no xattrs, and each pending entry could hold 1
+            // MiB.
             (entry.xattrs, entry.path, entry.link) = Default::default();
             self.folders.push(Begun { path: path.to_owned(), identity, entry });
             return Ok(());
@@ -198,7 +201,7 @@ impl Unpacker<'_> {
         replace(&folder, name, make).map_err(failed)
     }
 
-    /// Returns whether there is such a thing here.
+    /// Creates a non-directory entry. Returns false if it was skipped.
     fn make(
         &self,
         folder: &Folder,
@@ -224,13 +227,14 @@ impl Unpacker<'_> {
         let device = if special == FileType::Fifo { 0 } else { device::inert(special, device) };
         match mknodat(folder, name, special, Mode::from_raw_mode(entry.mode), device) {
             Ok(()) => self.mark(folder, name, (special, device), entry).map(|()| true),
-            // A user namespace has no devices of its own; Docker leaves them out as well.
+            // Devices cannot be created in a user namespace. Docker skips them too.
             Err(Errno::PERM) if special != FileType::Fifo => Ok(false),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// The folder at a path; made with those above it when it is missing, as archives don't name them all.
+    /// Opens a directory, creating it and its parents if necessary. Archives may omit directory
+    /// entries.
     fn folder(&mut self, path: &Path) -> Result<Rc<Folder>, ArchiveError> {
         if self.open.0 == path {
             return Ok(self.open.1.clone());
@@ -254,7 +258,7 @@ impl Unpacker<'_> {
         Ok(self.open.1.clone())
     }
 
-    /// Finishes the folders that the next path is not in.
+    /// Finalizes the pending directories that do not contain `next`.
     fn leave(&mut self, next: Option<&Path>) -> Result<(), ArchiveError> {
         let is_left = |begun: &mut Begun| {
             next.is_none_or(|next| next == begun.path || !next.starts_with(&begun.path))
@@ -269,25 +273,26 @@ impl Unpacker<'_> {
         Ok(())
     }
 
-    /// The owner that an entry is to have, if not who unpacks it.
+    /// Returns the entry's owner if owners are preserved.
     fn owner(&self, entry: &Entry) -> Option<(Uid, Gid)> {
         self.keep_owners.then(|| (Uid::from_raw(entry.uid), Gid::from_raw(entry.gid)))
     }
 
-    /// Whether a copy may give more rights than those of who runs it. As with cp(1), none of an owner that it did not have; and
-    /// an archive's word for the owner is not enough in a mount, where the host's logins may find it.
+    /// Returns whether a file may keep its setuid and setgid bits and capabilities. As with cp(1),
+    /// they are dropped if the owner changes. Unless owners are preserved, they are also dropped on
+    /// mounts, where local users could run the file.
     fn may_raise(&self, made: impl AsFd, entry: &Entry) -> io::Result<bool> {
         Ok(self.keep_owners || (entry.uid == 0 && self.root.is_own(made)?))
     }
 
-    /// Owner, rights, attributes and times of what is open.
+    /// Sets the owner, mode, xattrs and times of an open file.
     fn finish_one(&self, made: impl AsFd, entry: &Entry) -> io::Result<()> {
         if let Some((uid, gid)) = self.owner(entry) {
             fchown(&made, Some(uid), Some(gid))?;
         }
         let may_raise = self.may_raise(&made, entry)?;
         let mut mode = Mode::from_raw_mode(entry.mode);
-        // Of a folder they say whose the new files are.
+        // On a directory, these bits only control the ownership of new files.
         if entry.kind != Kind::Directory {
             if !may_raise {
                 mode -= Mode::SUID | Mode::SGID;
@@ -295,13 +300,13 @@ impl Unpacker<'_> {
                 mode -= Mode::SGID;
             }
         }
-        // After the owner, whose change takes the set-uid bit away.
+        // Set the mode after the owner, because chown clears the setuid bit.
         fchmod(&made, mode)?;
         attributes(entry, &made, may_raise)?;
         Ok(futimens(made, &entry.times())?)
     }
 
-    /// Owner and times of what can't be opened.
+    /// Sets the owner and times of a symlink, FIFO or device.
     fn mark(
         &self,
         folder: &Folder,
@@ -316,7 +321,8 @@ impl Unpacker<'_> {
     }
 }
 
-/// A file's capabilities and its users' own attributes; others are the system's that it came from.
+/// Sets `user.*` xattrs and, if allowed, file capabilities. Other xattrs are specific to the source
+/// system.
 fn attributes(entry: &Entry, file: impl AsFd, may_raise: bool) -> io::Result<()> {
     for (name, value) in &entry.xattrs {
         let is_kept = name.starts_with(b"user.") || (may_raise && name == b"security.capability");
@@ -341,7 +347,7 @@ mod tests {
 
     use super::*;
 
-    /// An archive during which somebody does something: once what was read until then is unpacked.
+    /// A reader that runs a callback between the two halves of an archive.
     struct Meddled<'a, F>(&'a [u8], Option<F>, &'a [u8]);
 
     impl<F: FnOnce()> Read for Meddled<'_, F> {
@@ -357,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_is_swapped_for_a_link_leads_nowhere() {
+    fn rejects_dir_swapped_for_symlink() {
         let dir = tempfile::tempdir().unwrap();
         let at = |path: &str| dir.path().join(path);
         fs::create_dir(at("etc")).unwrap();
@@ -372,7 +378,7 @@ mod tests {
         }
         let archive = archive.into_inner().unwrap();
         let root = View::of(Folder::at(dir.path()).unwrap());
-        // Before the file comes, and after it.
+        // Swap both before and after the file entry.
         for length in [512, 1024] {
             let swap = || {
                 fs::rename(at("home"), at(&format!("own{length}"))).unwrap();
@@ -380,7 +386,7 @@ mod tests {
             };
             let archive = Meddled(&archive[..length], Some(swap), &archive[length..]);
             let error = unpack(&root, Path::new("/"), false, true, archive).unwrap_err();
-            assert!(error.to_string().contains("somebody has put another"), "{error}");
+            assert!(error.to_string().contains("directory was replaced"), "{error}");
             assert_eq!(fs::metadata(at("etc")).unwrap().permissions().mode() & 0o7777, 0o711);
             assert_eq!(fs::read_dir(at("etc")).unwrap().count(), 0);
             fs::remove_file(at("home")).unwrap();
@@ -388,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_in_an_attribute_names_no_file() {
+    fn newline_in_xattr_cannot_inject_path() {
         const VALUE: &[u8] = b"\n12 path=etc\nx";
         let dir = tempfile::tempdir().unwrap();
         let at = |path: &str| dir.path().join(path);
@@ -413,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_is_cut_off_leaves_what_there_was() {
+    fn truncated_copy_keeps_existing_file() {
         let dir = tempfile::tempdir().unwrap();
         let root = View::of(Folder::at(dir.path()).unwrap());
         fs::write(dir.path().join("file"), "as it was").unwrap();

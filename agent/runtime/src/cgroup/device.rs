@@ -1,4 +1,5 @@
-//! Which devices a container may make and open: a list of files in v1, a small BPF program in v2.
+//! Restricts the devices that a container may create and open, with allow and deny files on v1 and
+//! a BPF program on v2.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -21,7 +22,7 @@ pub(super) fn restrict(
     if hierarchy.v2 {
         return attach_program(path, &program(rules));
     }
-    // One write a rule, in their order; a file is opened once for those that follow each other.
+    // Each rule needs its own write, in order. Consecutive rules of one kind share an open file.
     for rules in rules.chunk_by(|a, b| a.allow() == b.allow()) {
         let name = if rules[0].allow() { "devices.allow" } else { "devices.deny" };
         let path = path.join(name);
@@ -34,7 +35,7 @@ pub(super) fn restrict(
     Ok(())
 }
 
-/// `c 1:3 rwm`
+/// Formats a rule in v1 syntax, such as `c 1:3 rwm`.
 fn line(rule: &LinuxDeviceCgroup) -> String {
     let number = |number: Option<i64>| match number {
         Some(number) if number >= 0 => number.to_string(),
@@ -49,8 +50,8 @@ fn line(rule: &LinuxDeviceCgroup) -> String {
     format!("{kind} {}:{} {access}", number(rule.major()), number(rule.minor()))
 }
 
-/// The rules as a program of eBPF, the last that matches decides, so they are tried from the end.
-/// The context is `struct bpf_cgroup_dev_ctx`: access << 16 | type, major, minor.
+/// Compiles the rules to eBPF. The last matching rule wins, so they are emitted in reverse. The
+/// context is `struct bpf_cgroup_dev_ctx`: access << 16 | type, major, minor.
 fn program(rules: &[LinuxDeviceCgroup]) -> Vec<u64> {
     const TYPE: u8 = 2;
     const ACCESS: u8 = 3;
@@ -67,7 +68,7 @@ fn program(rules: &[LinuxDeviceCgroup]) -> Vec<u64> {
     ];
     let mut decided = false;
     for rule in rules.iter().rev() {
-        // The kernel takes no program with instructions that can't be reached.
+        // The verifier rejects unreachable instructions.
         if decided {
             break;
         }
@@ -85,7 +86,7 @@ fn program(rules: &[LinuxDeviceCgroup]) -> Vec<u64> {
             bits.iter().filter(|(c, _)| access.contains(*c)).map(|(_, bit)| bit).sum();
         let some_access = (allowed != 7).then_some(allowed);
         decided = checks.is_empty() && some_access.is_none();
-        // Instructions from the first check to past the verdict, which is two.
+        // The rule's length in instructions, including two for the verdict.
         let length = checks.len() + if some_access.is_some() { 3 } else { 0 } + 2;
         let mut left = length as u16;
         for (register, value) in checks {
@@ -93,7 +94,7 @@ fn program(rules: &[LinuxDeviceCgroup]) -> Vec<u64> {
             code.push(instruction(0x55, register, 0, left, value)); // if r != value, next rule
         }
         if let Some(allowed) = some_access {
-            // What is asked for beyond `allowed` is not this rule's to decide.
+            // The rule does not match if access beyond `allowed` is requested.
             code.push(instruction(0xbf, 0, ACCESS, 0, 0)); // r0 = r3
             code.push(instruction(0x57, 0, 0, 0, !allowed & 7)); // r0 &= !allowed
             code.push(instruction(0x55, 0, 0, 2, 0)); // if r0 != 0, next rule
@@ -108,7 +109,8 @@ fn program(rules: &[LinuxDeviceCgroup]) -> Vec<u64> {
     code
 }
 
-/// One eBPF instruction: opcode, destination and source register, jump or memory offset, number.
+/// Encodes an eBPF instruction from its opcode, destination and source registers, offset and
+/// immediate.
 fn instruction(code: u8, to: u8, from: u8, offset: u16, number: i32) -> u64 {
     u64::from(code)
         | u64::from(from << 4 | to) << 8

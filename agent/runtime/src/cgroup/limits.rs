@@ -1,5 +1,5 @@
-//! Limits in the words of the OCI runtime specification, written to v1 and v2 files (runtime-spec,
-//! config-linux.md, "Control groups").
+//! Writes OCI resource limits to cgroup v1 and v2 files (runtime-spec, config-linux.md, "Control
+//! groups").
 
 use std::path::Path;
 
@@ -20,19 +20,19 @@ pub(super) fn set(
     hierarchy.controllers.iter().try_for_each(|controller| v1(controller, path, limits))
 }
 
-/// Whether a v2 group has the controller that a limit needs. What the host's kernel can't limit keeps no container
-/// from running, as in Docker and on v1.
+/// Returns whether a v2 cgroup has `controller`. If the kernel lacks it, only a warning is logged,
+/// as in Docker. If it was not delegated, this fails.
 fn has(hierarchy: &Hierarchy, path: &Path, controller: &str) -> Result<bool, RuntimeError> {
     let has = offers(path, controller);
     if !has && offers(&hierarchy.mount, controller) {
         return Err(RuntimeError::Invalid(format!(
-            "{} has no limits of its {controller}: a group above it has processes of its own, and hands on no \
-             controllers (cgroups(7))",
+            "cannot set {controller} limits on {}: an ancestor cgroup has processes of its own \
+             and cannot delegate controllers (cgroups(7))",
             path.display()
         )));
     }
     if !has {
-        tracing::warn!(cgroup = %path.display(), controller, "the kernel has no such controller, and sets no limit");
+        tracing::warn!(cgroup = %path.display(), controller, "the kernel does not support this controller; ignoring the limit");
     }
     Ok(has)
 }
@@ -44,7 +44,8 @@ fn v1(controller: &str, path: &Path, limits: &LinuxResources) -> Result<(), Runt
             let limit = memory.limit().map(|limit| ("memory.limit_in_bytes", limit));
             let both = "memory.memsw.limit_in_bytes";
             let swap = memory.swap().filter(|_| path.join(both).exists()).map(|swap| (both, swap));
-            // The one with swap may never be below the one without: raised first, lowered last.
+            // The memory+swap limit must never be below the memory limit, so raise it first and
+            // lower it last.
             let text = std::fs::read_to_string(path.join("memory.limit_in_bytes"));
             let now: i64 = text.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(i64::MAX);
             let rises = limit.is_some_and(|(_, limit)| limit > now);
@@ -99,19 +100,19 @@ fn v1(controller: &str, path: &Path, limits: &LinuxResources) -> Result<(), Runt
     }
 }
 
-/// Newer kernels take a soft limit without a word, and keep none.
+/// Sets the v1 soft limit, and warns if it is silently ignored, as it is by newer kernels.
 fn v1_reserve(path: &Path, bytes: i64) -> Result<(), RuntimeError> {
     let file = "memory.soft_limit_in_bytes";
     write(path, file, bytes)?;
     let kept = std::fs::read_to_string(path.join(file)).unwrap_or_default();
     if bytes > 0 && kept.trim().parse().is_ok_and(|kept: i64| kept > bytes) {
-        tracing::warn!(cgroup = %path.display(), "this kernel reserves memory only with cgroup v2");
+        tracing::warn!(cgroup = %path.display(), "this kernel supports memory reservations only with cgroup v2");
     }
     Ok(())
 }
 
 fn v1_block_io(path: &Path, block_io: &LinuxBlockIo) -> Result<(), RuntimeError> {
-    // Which of the two there is depends on the scheduler that the kernel is built with.
+    // The file name depends on the kernel's I/O scheduler.
     if let Some(weight) = block_io.weight()
         && let Some(file) = weigher(path, &["blkio.bfq.weight", "blkio.weight"])
     {
@@ -136,11 +137,11 @@ fn v1_block_io(path: &Path, block_io: &LinuxBlockIo) -> Result<(), RuntimeError>
     Ok(())
 }
 
-/// The file for weights. As with Docker, a kernel that has none keeps no container from running.
+/// Returns the first weight file that exists. As in Docker, missing support only causes a warning.
 fn weigher<'a>(path: &Path, files: &[&'a str]) -> Option<&'a str> {
     let found = files.iter().copied().find(|file| path.join(file).exists());
     if found.is_none() {
-        tracing::warn!(cgroup = %path.display(), "this host's kernel can't weigh block I/O");
+        tracing::warn!(cgroup = %path.display(), "the kernel does not support block I/O weights");
     }
     found
 }
@@ -154,7 +155,8 @@ fn v2(hierarchy: &Hierarchy, path: &Path, limits: &LinuxResources) -> Result<(),
     {
         if let Some(limit) = memory.limit() {
             write(path, "memory.max", limit)?;
-            // v1 counts memory and swap together, v2 swap alone. A kernel without swap has no file.
+            // v1 limits memory plus swap, while v2 limits swap alone. The file is missing if the
+            // kernel has no swap support.
             if let Some(swap) = memory.swap()
                 && path.join("memory.swap.max").exists()
             {
@@ -168,13 +170,13 @@ fn v2(hierarchy: &Hierarchy, path: &Path, limits: &LinuxResources) -> Result<(),
             write(path, "memory.low", reservation)?;
         }
     }
-    // As Docker does: what v1 had and v2 has nothing for keeps no container from running.
+    // As in Docker, settings without a v2 equivalent only cause a warning.
     if limits.memory().as_ref().is_some_and(|memory| {
         memory.disable_oom_killer() == Some(true) || memory.swappiness().is_some()
     }) {
         tracing::warn!(
             cgroup = %path.display(),
-            "cgroup v2 has no swappiness of a group's own, and no way to wait for memory"
+            "cgroup v2 supports neither per-cgroup swappiness nor disabling the OOM killer"
         );
     }
     if let Some(block_io) = limits.block_io() {
@@ -212,7 +214,7 @@ fn v2(hierarchy: &Hierarchy, path: &Path, limits: &LinuxResources) -> Result<(),
     }
 }
 
-/// The usual mapping of 10..1000 to 1..10000.
+/// Converts a v1 block I/O weight (10 to 1000) to a v2 weight (1 to 10000).
 fn v2_weight(weight: u16) -> u64 {
     1 + (u64::from(weight).clamp(10, 1000) - 10) * 9_999 / 990
 }

@@ -1,5 +1,5 @@
-//! A container's group with those that the container has made in it, as systemd or another
-//! container engine does.
+//! Operations on a container's cgroup and on any child cgroups created inside it, for example by
+//! systemd or a nested engine.
 
 use std::fs;
 use std::io::{self, ErrorKind, Write};
@@ -10,7 +10,7 @@ use nix::unistd::Pid;
 
 use crate::sys::Process;
 
-/// The group and all below it, each before what is in it.
+/// Returns the cgroup and its descendants, parents first.
 pub(super) fn groups(path: &Path) -> Vec<PathBuf> {
     let mut groups = vec![path.to_owned()];
     let mut looked_at = 0;
@@ -23,7 +23,7 @@ pub(super) fn groups(path: &Path) -> Vec<PathBuf> {
 }
 
 fn children(group: &Path) -> Vec<PathBuf> {
-    // Two links are its own: most groups have no others in them, and are not read.
+    // A link count of two means no subdirectories, which is the common case.
     if fs::metadata(group).is_ok_and(|group| group.nlink() <= 2) {
         return Vec::new();
     }
@@ -41,7 +41,8 @@ pub(super) fn processes(path: &Path) -> Vec<Pid> {
         .collect()
 }
 
-/// Kills all that runs in a container's groups, one for each hierarchy; also what is paused.
+/// Kills all processes in a container's cgroups, including frozen processes. `paths` has one entry
+/// per hierarchy.
 pub(crate) fn kill(paths: &[&Path]) -> io::Result<()> {
     let having = |name: &str| paths.iter().map(|path| path.join(name)).find(|file| file.exists());
     let freezer = having("freezer.state");
@@ -50,7 +51,7 @@ pub(crate) fn kill(paths: &[&Path]) -> io::Result<()> {
             fs::File::options().write(true).open(file).and_then(|mut file| file.write_all(b"1")),
         ),
         None => {
-            // Else one that forks all the time is another by the time that he is found.
+            // Freeze first so that a process cannot escape by forking continuously.
             let _ = freezer.as_ref().map(|state| fs::write(state, "FROZEN"));
             paths.iter().try_for_each(|path| kill_all(path))
         }
@@ -61,15 +62,15 @@ pub(crate) fn kill(paths: &[&Path]) -> io::Result<()> {
     killed
 }
 
-/// Lets what is frozen go on in a v1 hierarchy: it can't even die there.
+/// Thaws a v1 cgroup tree. Frozen processes cannot exit on v1.
 fn thaw_all(path: &Path) {
     for group in groups(path) {
-        // It may have gone just now.
+        // The cgroup may just have been removed.
         let _ = fs::write(group.join("freezer.state"), "THAWED");
     }
 }
 
-/// Kills what is in the groups.
+/// Sends SIGKILL to every process in the cgroup tree.
 pub(super) fn kill_all(path: &Path) -> io::Result<()> {
     let gone = |error: &io::Error| error.raw_os_error() == Some(libc::ESRCH);
     let mut found = Vec::new();
@@ -79,7 +80,8 @@ pub(super) fn kill_all(path: &Path) -> io::Result<()> {
             process => found.push(process?),
         }
     }
-    // A number may have come to mean a process of the host's before it was held. Who is held has kept his.
+    // Check membership again after opening the pidfds, because a host process may have reused a
+    // PID.
     let still = processes(path);
     for process in found.iter().filter(|process| still.contains(&Pid::from_raw(process.pid()))) {
         match process.signal(libc::SIGKILL) {
@@ -90,7 +92,7 @@ pub(super) fn kill_all(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Takes the groups away; fine when they are not there.
+/// Removes the cgroup tree. Succeeds if it does not exist.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_dir(path) {
         Err(error) if error.kind() == ErrorKind::ResourceBusy => {}
@@ -102,7 +104,7 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// A group that is gone is no failure. One that went after it was found answers `ENODEV`.
+/// Ignores errors for a missing cgroup. A cgroup that is removed after lookup yields `ENODEV`.
 fn fine_without(done: io::Result<()>) -> io::Result<()> {
     match done {
         Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENODEV)) => Ok(()),

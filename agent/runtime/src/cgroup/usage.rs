@@ -1,4 +1,4 @@
-//! What a container uses, as its groups count it.
+//! Reads a container's resource usage from its cgroups.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,38 +8,38 @@ use super::Hierarchy;
 /// Reads and writes of one block device.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DeviceUsage {
-    /// `MAJOR:MINOR`
+    /// The device number as `MAJOR:MINOR`.
     pub device: String,
-    /// Bytes.
+    /// Bytes read.
     pub read: u64,
-    /// Bytes.
+    /// Bytes written.
     pub written: u64,
 }
 
-/// What a container uses; zero where the host does not count it.
+/// A container's resource usage. Values that the host does not track are zero.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Nanoseconds of all CPUs together.
+    /// Total CPU time across all CPUs, in nanoseconds.
     pub cpu: u64,
-    /// Nanoseconds of them in the kernel.
+    /// CPU time in kernel mode, in nanoseconds.
     pub cpu_system: u64,
-    /// Times that its CPU quota ran out.
+    /// The number of periods in which the CPU quota was exhausted.
     pub throttled: u64,
-    /// Bytes, without the file cache that the kernel would give up first.
+    /// Memory usage in bytes, excluding inactive file cache.
     pub memory: u64,
-    /// Bytes of file cache among what is charged to it.
+    /// Inactive file cache in bytes.
     pub cache: u64,
-    /// Bytes that it may have; 0: no limit.
+    /// The memory limit in bytes, or 0 if unlimited.
     pub memory_limit: u64,
-    /// Processes and threads.
+    /// The number of processes and threads.
     pub pids: u64,
-    /// Processes that it may have; 0: no limit.
+    /// The process limit, or 0 if unlimited.
     pub pids_limit: u64,
-    /// By block device.
+    /// I/O usage per block device.
     pub devices: Vec<DeviceUsage>,
 }
 
-/// What v1 shows for "no limit", rounded down to whole pages.
+/// Values of at least this size mean "unlimited", which v1 reports as a huge page-aligned number.
 const NO_LIMIT: u64 = 1 << 62;
 
 pub(super) fn read(paths: &[(Hierarchy, PathBuf)]) -> Usage {
@@ -63,11 +63,11 @@ pub(super) fn read(paths: &[(Hierarchy, PathBuf)]) -> Usage {
 
 fn number(path: &Path, file: &str) -> u64 {
     let text = fs::read_to_string(path.join(file)).unwrap_or_default();
-    // "max" is no number: no limit.
+    // "max" fails to parse and becomes 0, meaning unlimited.
     text.trim().parse().unwrap_or(0)
 }
 
-/// A value of a file of `name value` lines.
+/// Reads one value from a file of `name value` lines.
 fn field(path: &Path, file: &str, name: &str) -> u64 {
     let text = fs::read_to_string(path.join(file)).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));

@@ -1,5 +1,5 @@
-//! The files of another image, as a mount of the container's: joined for it alone, and read-only unless they come
-//! with a folder for what is written to them.
+//! Mounts another image's layers into a container as a private overlay, which is read-only unless
+//! it has an upper directory.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -19,8 +19,8 @@ pub(super) fn is_one(entry: &Mount) -> bool {
     entry.typ().as_deref() == Some("overlay")
 }
 
-/// What is to be seen of the image. `at` is any folder, and is again as it was afterwards. In a user namespace,
-/// below `mapped`, its users own what theirs own on disk.
+/// Returns a detached mount of the image or its subpath. `at` is used as a temporary mount point.
+/// With a user namespace, the layers are first ID-mapped under `mapped`.
 pub(super) fn tree(
     entry: &Mount,
     at: &Path,

@@ -1,4 +1,4 @@
-//! A spec's mount options (runtime-spec, config.md, "Linux mount options").
+//! Parses OCI mount options (runtime-spec, config.md, "Linux mount options").
 
 use std::path::PathBuf;
 
@@ -9,19 +9,19 @@ use rustix::fs::ResolveFlags;
 use super::propagation;
 use crate::spec::{NO_LINKS, PART, PLAIN_SOURCE, TOP_ALONE};
 
-/// Those of one mount.
+/// The parsed options of one mount.
 pub(super) struct Options {
     pub(super) flags: MsFlags,
     pub(super) propagation: Option<MsFlags>,
-    /// In a user namespace, its users own what theirs own on disk.
+    /// Whether to use an ID-mapped mount in a user namespace.
     pub(super) map_owners: bool,
-    /// No link is followed on the way to its source.
+    /// Whether symlinks in the source path are rejected.
     pub(super) is_plain: bool,
-    /// Of its source.
+    /// The subpath of the source to mount.
     pub(super) part: Option<PathBuf>,
-    /// On the way to that part.
+    /// The kinds of symlinks to reject in the subpath.
     pub(super) refused_links: ResolveFlags,
-    /// What is mounted below it is not restricted.
+    /// Whether restrictions apply only to the top mount and not to submounts.
     pub(super) top_alone: bool,
     pub(super) data: Vec<String>,
 }
@@ -49,7 +49,7 @@ impl Options {
         };
         for option in options {
             let flag = match option {
-                // They hold for what is mounted below anyway.
+                // Restrictions are recursive by default, so both spellings are equivalent.
                 "ro" | "rro" => MsFlags::MS_RDONLY,
                 "nosuid" | "rnosuid" => MsFlags::MS_NOSUID,
                 "nodev" | "rnodev" => MsFlags::MS_NODEV,
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn restrictions_hold_by_their_recursive_names_too() {
+    fn recursive_option_names_are_aliases() {
         let flags = |options: &str| Options::parse(options.split(',')).flags;
         assert_eq!(flags("rro,rnosuid,rnodev,rnoexec"), flags("ro,nosuid,nodev,noexec"));
     }

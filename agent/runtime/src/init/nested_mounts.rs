@@ -1,9 +1,9 @@
-//! A mount whose path is below another's is within that one. People protect a part of a host's folder so
-//! (`-v src:/src -v src/.git:/src/.git:ro`), and the image's links can make `/src` mean something else once it is mounted:
-//! the second mount would land beside its place.
+//! Ensures that a mount whose target is below another mount's target ends up inside that mount.
 //!
-//! A *place* is a path from the root that has no link in it. However a target is spelled, it has one place, and what
-//! it is in is told by that.
+//! Users rely on this to protect subdirectories (`-v src:/src -v src/.git:/src/.git:ro`). Symlinks
+//! in the image could otherwise change what `/src` resolves to, so that the second mount lands
+//! elsewhere. Nesting is therefore decided on resolved paths, which are absolute and free of
+//! symlinks.
 
 use std::cell::Cell;
 use std::ffi::{OsStr, OsString};
@@ -20,60 +20,64 @@ use shoal_files::truncate::excerpt;
 use crate::rootfs::root_dir::{Root, is_procfs};
 use crate::sys;
 
-/// Links that are followed in one path (path_resolution(7)).
+/// Maximum number of symlinks followed in one lookup (path_resolution(7)).
 pub(crate) const MOST_LINKS: usize = 40;
 
-/// Of all walks together; some seconds of a processor. Each name takes one for each folder above it and for every 16 mounts
-/// so far. An image's volumes and links could have it take hours, outside of the container's limits for a copy.
+/// Work budget for resolving all mount points, a few seconds of CPU time. Each component costs one
+/// step per parent directory and per 16 mounts. Without it, a crafted image could take hours, and
+/// copies run outside the container's limits.
 const MOST_STEPS: usize = 16_000_000;
 
-/// A mount, and a file in it.
+/// A file's mount ID, device and inode.
 type Identity = (u64, (u32, u32), u64);
 
-/// The folders that have been mounted below a root so far, and are not hidden.
+/// Tracks the visible mounts under a rootfs during setup.
 #[derive(Default)]
 pub(crate) struct Nesting {
     outers: Vec<Outer>,
-    /// The targets that are yet to come.
+    /// The targets that have not been mounted yet.
     later: Vec<PathBuf>,
-    /// All that is mounted, files too: where it was asked for, and its place.
+    /// All mounts, including files, as `(requested target, resolved path)`.
     mounted: Vec<(PathBuf, PathBuf)>,
-    /// What is mounted in one of them goes to the host as well.
+    /// Whether any mount may propagate submounts to the host.
     pub(super) has_shared: bool,
-    /// `/etc` and the like, which have the host's links. What is in their subfolders may be a container's.
+    /// Host system directories such as `/etc`, whose symlinks are trusted. Symlinks in their
+    /// subdirectories are not.
     hosts_own: Shared,
     steps: Cell<usize>,
 }
 
 struct Outer {
-    /// As it was asked for.
+    /// The requested target.
     path: PathBuf,
     place: PathBuf,
     tree: OwnedFd,
-    /// No container or image has made its links.
+    /// Whether this is a new filesystem, so that no container or image has created symlinks in it.
     is_new: bool,
-    /// Mounts may have come with it: the host's, or the hierarchies of cgroup v1.
+    /// Whether the mount may have submounts, from the host or for cgroup v1 hierarchies.
     has_mounts: bool,
 }
 
-/// Where a mount goes.
+/// A resolved mount point.
 pub(super) struct Place {
     pub(super) path: PathBuf,
-    /// Its last name is a link to nothing, which the mount covers.
+    /// Whether the last component is a dangling symlink, which the mount covers.
     pub(super) is_link: bool,
 }
 
 impl Nesting {
-    /// For mounts at these targets, in this order; made while the root is the host's.
+    /// Creates a tracker for mounts at `targets`, in order. Must be called before leaving the
+    /// host's root.
     pub(crate) fn of(targets: impl Iterator<Item = PathBuf>) -> Self {
         Self { later: targets.collect(), hosts_own: Shared::hosts_own(), ..Self::default() }
     }
 
-    /// Where a mount goes, and what `open` makes of that: the target. One at the same place is hidden from then on, as when
-    /// both /run and /var/run are asked for.
+    /// Resolves and records a mount point, and opens it with `open`. An earlier mount at the same
+    /// resolved path becomes hidden, as with /run and /var/run.
     ///
     /// # Errors
-    /// Those of [`Self::place_of`], [`Self::check_around`] and `open`.
+    ///
+    /// Returns any error from [`Self::place_of`], [`Self::check_around`] or `open`.
     pub(super) fn take_place(
         &mut self,
         root: &Root,
@@ -86,7 +90,8 @@ impl Nesting {
             self.later.remove(own);
         }
         self.check_around(root, path, &place.path)?;
-        // While the one before is known: it is hidden only by what goes on its own descriptor, wherever that is by now.
+        // Open the target while the earlier mount is still tracked. Only a mount on its descriptor
+        // reliably covers it.
         let target = open(self, &place)?;
         let place = place.path;
         self.outers.retain(|outer| !outer.place.starts_with(&place));
@@ -95,17 +100,20 @@ impl Nesting {
         Ok((target, place))
     }
 
-    /// A file goes over a link of the image's that leads to nothing, as /etc/resolv.conf and /etc/localtime do in many.
+    /// Resolves a mount target. A file may be mounted over a dangling symlink in the image, which
+    /// is common for /etc/resolv.conf and /etc/localtime.
     ///
     /// # Errors
-    /// Those of [`Self::find_place`]. The place is the root itself, where the command would not see what is mounted, and an
-    /// exec nothing but; or links lead to what is the kernel's.
+    ///
+    /// Returns any error from [`Self::find_place`]. Also fails if symlinks lead into /proc, /sys or
+    /// /dev, or to the root, where the command and execs would see different filesystems.
     fn place_of(&self, root: &Root, path: &Path, is_file: bool) -> io::Result<Place> {
         let (place, is_link) = match self.find_place(root, path) {
             Err(error) if is_file && error.kind() == io::ErrorKind::NotFound => {
                 let (folder, name) = shoal_files::split(path);
                 let folder = self.find_place(root, folder)?;
-                // In a mount it may be meant to hide what the link leads to on the host, or did before a rename.
+                // Inside another mount, the intent may be to hide the symlink's host target, so do
+                // not just cover the symlink.
                 if self.untrusted_around(&folder).is_some() {
                     return Err(error);
                 }
@@ -114,27 +122,28 @@ impl Nesting {
             found => (found?, false),
         };
         if place.parent().is_none() {
-            return Err(io::Error::other("by the image's links that is the root itself"));
+            return Err(io::Error::other("the target resolves to the container's root through symlinks in the image"));
         }
-        // Debian's /run/shm leads to that one.
+        // Allow /dev/shm, because Debian's /run/shm is a symlink to it.
         if is_kernels(&place) && place != path && !place.starts_with("/dev/shm") {
             let place = excerpt(&place.to_string_lossy());
-            return Err(io::Error::other(format!("by the image's links that is {place}")));
+            return Err(io::Error::other(format!("the target resolves to {place} through symlinks in the image")));
         }
         Ok(Place { path: place, is_link })
     }
 
-    /// Refuses a place around a mount that has come first, or in one that is to come, as their paths did not tell. It would be
-    /// made in what that one is to cover.
+    /// Rejects a mount that would hide an earlier mount, or be hidden by a later mount, only
+    /// because of symlinks. In the second case its mount point would be created in a directory that
+    /// is meant to be covered.
     fn check_around(&self, root: &Root, path: &Path, place: &Path) -> io::Result<()> {
         let refusal = |what: String| {
             Err(io::Error::other(format!(
-                "by the image's links {what}; write both targets without links"
+                "because of symlinks in the image, {what}; specify both targets without symlinks"
             )))
         };
         let mut within = self.mounted.iter().filter(|(_, other)| below(place, other).is_some());
         if let Some((hidden, _)) = within.find(|(asked, _)| !asked.starts_with(path)) {
-            return refusal(format!("it would hide what is mounted at {}", hidden.display()));
+            return refusal(format!("it would hide the mount at {}", hidden.display()));
         }
         let is_plain = |outer: &Outer| place == path && outer.place == outer.path;
         let Some((outer, _)) = self.around(place).filter(|(outer, _)| !is_plain(outer)) else {
@@ -146,7 +155,7 @@ impl Nesting {
                     return refusal(format!("the mount at {} would hide it", later.display()));
                 }
                 Err(error) if later.starts_with(&outer.path) => return Err(error),
-                // It has not been looked at, where that was for want of steps.
+                // Fail if the lookup was abandoned because the budget is exhausted.
                 Err(_) => self.take_steps(0)?,
                 Ok(_) => {}
             }
@@ -158,15 +167,16 @@ impl Nesting {
         self.steps.set(self.steps.get() + steps);
         match self.steps.get() <= MOST_STEPS {
             true => Ok(()),
-            false => Err(io::Error::other("the paths of its mounts take too long to follow")),
+            false => Err(io::Error::other("the mount paths take too long to resolve")),
         }
     }
 
-    /// What a path means now.
+    /// Resolves `path` against the mounts made so far.
     ///
     /// # Errors
-    /// The path of a mount that it is in leads elsewhere by now. A link in a mount leads out of it, and is neither the
-    /// image's nor the host's. There have been [`MOST_STEPS`].
+    ///
+    /// Fails if the target of a containing mount no longer resolves to that mount, if an untrusted
+    /// symlink escapes its mount, or if [`MOST_STEPS`] is exceeded.
     pub(super) fn find_place(&self, root: &Root, path: &Path) -> io::Result<PathBuf> {
         let (mut from, mut rest) = (Path::new("/"), path);
         for outer in &self.outers {
@@ -174,11 +184,12 @@ impl Nesting {
             let found = root.open(&outer.path, OFlags::PATH).and_then(identity);
             if found.ok() != Some(identity(&outer.tree)?) {
                 return Err(io::Error::other(format!(
-                    "by the image's links {} does not lead to what is mounted there",
+                    "because of symlinks in the image, {} no longer resolves to its mount",
                     outer.path.display()
                 )));
             }
-            // The way to it is not walked again, on which a link may have changed since.
+            // Continue from the mount's resolved path, because a symlink before it may have
+            // changed.
             (from, rest) = (&outer.place, below);
         }
         let mut walk =
@@ -187,8 +198,8 @@ impl Nesting {
         walk.end()
     }
 
-    /// The innermost mount that a place is in, as a root, and the path in that. Whatever is renamed or linked meanwhile,
-    /// it leads to nothing else.
+    /// Returns the innermost mount that contains `place` as a root, and the path within it.
+    /// Concurrent renames and symlinks cannot redirect it.
     pub(super) fn within(&self, root: &Root, place: &Path) -> io::Result<(Root, PathBuf)> {
         match self.around(place) {
             Some((outer, rest)) => Ok((root.of_mount(&outer.tree)?, Path::new("/").join(rest))),
@@ -196,7 +207,9 @@ impl Nesting {
         }
     }
 
-    /// The same for what is to be made: by no link, and into no mount, which may have been moved there; unless that may be the host's.
+    /// Like [`Self::within`], but for creating files. The returned root rejects symlinks, and also
+    /// mount crossings unless the mount may have submounts, because a mount could have been moved
+    /// there.
     pub(super) fn way_to(&self, root: &Root, place: &Path) -> io::Result<(Root, PathBuf)> {
         let (outer, rest) = self.within(root, place)?;
         let mut refused = ResolveFlags::NO_SYMLINKS;
@@ -207,7 +220,7 @@ impl Nesting {
         Ok((outer.refusing(refused), rest))
     }
 
-    /// Whether a place is of a mount, and not of the root's own.
+    /// Returns whether a resolved path is on a mount rather than on the rootfs.
     pub(super) fn is_mounted(&self, place: &Path) -> bool {
         self.mounted.iter().any(|(_, mount)| place.starts_with(mount))
     }
@@ -217,7 +230,8 @@ impl Nesting {
         innermost_first.find_map(|outer| Some((outer, place.strip_prefix(&outer.place).ok()?)))
     }
 
-    /// The mount that a folder is in, if a container may have left links in that folder.
+    /// Returns the mount that contains `folder` if a container could have created symlinks in that
+    /// directory.
     fn untrusted_around(&self, folder: &Path) -> Option<&Outer> {
         let (outer, rest) = self.around(folder)?;
         let held = shoal_files::resolve(
@@ -229,7 +243,7 @@ impl Nesting {
         (!outer.is_new && !held.is_ok_and(|held| self.hosts_own.holds(held))).then_some(outer)
     }
 
-    /// Notes a tree that has been attached at the place of a path.
+    /// Records a bind mount attached at `place` for the target `path`.
     pub(super) fn add(
         &mut self,
         path: &Path,
@@ -242,27 +256,28 @@ impl Nesting {
         Ok(())
     }
 
-    /// The same of a new file system.
+    /// Records a newly created filesystem attached at `place`.
     pub(super) fn add_own(&mut self, path: &Path, place: PathBuf, tree: OwnedFd, has_mounts: bool) {
         self.outers.push(Outer { path: path.to_owned(), place, tree, is_new: true, has_mounts });
     }
 }
 
-/// From a target to its place, one name at a time.
+/// Resolves a mount target one component at a time.
 struct Walk<'a> {
     nesting: &'a Nesting,
     root: &'a Root,
     asked: &'a Path,
     here: PathBuf,
     links: usize,
-    /// Mounts whose links were followed. Whoever else writes to one could have a mount of his come over `/bin`, or a secret go
-    /// to where it is served: so the walk has to end in them.
+    /// The mounts in which untrusted symlinks were followed. The result must stay inside them, or
+    /// another writer could redirect a mount over `/bin`, or a secret into a publicly served
+    /// directory.
     bounds: Vec<&'a Outer>,
 }
 
 impl Walk<'_> {
     fn go(&mut self, path: &Path) -> io::Result<()> {
-        /// What a name takes at any depth: its system calls.
+        /// The fixed cost of a component's system calls, in steps.
         const OF_A_NAME: usize = 32;
         for part in path.components() {
             let depth = self.here.components().count();
@@ -291,23 +306,24 @@ impl Walk<'_> {
             None if is_kernels(self.asked) => return Err(linked_by_the_image()),
             None => {}
         }
-        // Some of those lead to what this process has open.
+        // Symlinks in procfs can lead to this process's open files.
         if is_procfs(self.open_here()?.as_fd())? {
             return Err(inside_procfs());
         }
         let link = self.here.join(name);
         self.go(target)?;
-        // Nothing is made where a link says.
+        // Never create the target of a dangling symlink.
         self.open_here().map(drop).map_err(|error| match error.kind() {
             kind @ io::ErrorKind::NotFound => {
                 let link = excerpt(&link.to_string_lossy());
-                io::Error::new(kind, format!("the link {link} leads to nothing"))
+                io::Error::new(kind, format!("symlink {link} is dangling"))
             }
             _ => error,
         })
     }
 
-    /// Whether the image has this link too, in whatever words: as `/var/run` in a volume at `/var`.
+    /// Returns whether the image has an equivalent symlink at this path, such as `/var/run` under a
+    /// volume at `/var`.
     fn image_has(&self, name: &OsStr, target: &Path) -> io::Result<bool> {
         let image = self.root.of_mount(&sys::clone_opened(self.root.as_fd(), false)?)?;
         let own = image.open_plain(&self.here, OFlags::PATH).ok().and_then(|own| link(own, name));
@@ -328,7 +344,8 @@ impl Walk<'_> {
         let innermost = places.find(|place| self.here.starts_with(place));
         if let Some(left) = self.bounds.iter().find(|outer| Some(&outer.place) != innermost) {
             return Err(io::Error::other(format!(
-                "a link in what is mounted at {} leads out of that; if the link is yours, name what it leads to",
+                "a symlink in the mount at {} leads out of that mount; if you created the \
+                 symlink, use its target instead",
                 left.path.display()
             )));
         }
@@ -336,31 +353,33 @@ impl Walk<'_> {
     }
 }
 
-/// What is the kernel's is reached by no link of an image's (CVE-2019-19921, CVE-2023-27561).
+/// Returns whether `path` is under /proc, /sys or /dev, where image symlinks must not be followed
+/// (CVE-2019-19921, CVE-2023-27561).
 pub(super) fn is_kernels(path: &Path) -> bool {
     ["/proc", "/sys", "/dev"].iter().any(|own| path.starts_with(own))
 }
 
 pub(super) fn linked_by_the_image() -> io::Error {
-    io::Error::other("the image has a link there, or on the way")
+    io::Error::other("the image has a symlink in this path")
 }
 
 pub(super) fn inside_procfs() -> io::Error {
-    io::Error::other("it is inside /proc, which is the kernel's")
+    io::Error::other("mounts inside /proc are not allowed")
 }
 
-/// The rest of a path that is in a folder, and is not the folder itself.
+/// Returns `path` relative to `folder` if it is strictly below it.
 fn below<'p>(folder: &Path, path: &'p Path) -> Option<&'p Path> {
     path.strip_prefix(folder).ok().filter(|rest| !rest.as_os_str().is_empty())
 }
 
-/// Where a name of a folder leads to; none where it is no link.
+/// Returns the target of the symlink `name`, or `None` if it is not a symlink.
 pub(crate) fn link(folder: impl AsFd, name: &OsStr) -> Option<PathBuf> {
     let target = readlinkat(folder, name, Vec::new()).ok()?;
     Some(OsString::from_vec(target.into_bytes()).into())
 }
 
-/// The target of a link that is in a place. A `..` after a name stays: that may be a link.
+/// Makes the target of a symlink in `place` absolute. Only leading `..` components are resolved,
+/// because later components may be symlinks.
 fn from_root(place: &Path, target: &Path) -> PathBuf {
     let ups = target.components().take_while(|part| *part == Component::ParentDir).count();
     let from = place.ancestors().nth(ups).unwrap_or(Path::new("/"));
@@ -369,6 +388,6 @@ fn from_root(place: &Path, target: &Path) -> PathBuf {
 
 fn identity(opened: impl AsFd) -> io::Result<Identity> {
     let found = statx(opened, c"", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID | StatxFlags::INO)?;
-    // Within one mount of Btrfs each subvolume counts its inodes anew.
+    // Include the device, because Btrfs subvolumes in one mount reuse inode numbers.
     Ok((found.stx_mnt_id, (found.stx_dev_major, found.stx_dev_minor), found.stx_ino))
 }

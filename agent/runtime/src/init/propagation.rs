@@ -1,5 +1,4 @@
-//! How mounts made later, on the host or in the container, reach the other side of a bind mount
-//! (mount_namespaces(7), "Shared subtrees").
+//! Mount propagation between the host and containers (mount_namespaces(7), "Shared subtrees").
 
 use std::fs::File;
 use std::io;
@@ -11,7 +10,7 @@ use nix::mount::MsFlags;
 use rustix::fs::{AtFlags, StatxFlags, statx};
 use shoal_files::MountEntry;
 
-/// `rslave` and its like; none for another mount option.
+/// Parses a propagation option such as `rslave`. Returns `None` for other options.
 pub(super) fn parse(option: &str) -> Option<MsFlags> {
     let (name, recursive) = match option.strip_prefix('r') {
         Some(name) => (name, MsFlags::MS_REC),
@@ -27,8 +26,8 @@ pub(super) fn parse(option: &str) -> Option<MsFlags> {
     Some(kind | recursive)
 }
 
-/// Whether the host's mount that a path is on can give what is wanted: else the option would have no
-/// effect, and nobody would hear of it.
+/// Checks that the host mount containing `source` supports the requested propagation, which would
+/// otherwise silently have no effect.
 pub(super) fn check(source: &Path, wanted: MsFlags) -> io::Result<()> {
     let (fields, lack) = if wanted.contains(MsFlags::MS_SHARED) {
         (&["shared:"][..], "a shared mount")
@@ -44,15 +43,18 @@ pub(super) fn check(source: &Path, wanted: MsFlags) -> io::Result<()> {
     }
     let point = own.as_ref().map_or(Path::new("/"), |own| &own.place).display();
     Err(io::Error::other(format!(
-        "it is on {point}, which is not {lack}; try `mount --make-rshared {point}` on the host"
+        "the source is on {point}, which is not {lack}; try `mount --make-rshared {point}` on \
+         the host"
     )))
 }
 
-/// Refuses a place on a shared mount: what is mounted there would be on the host too, and stay there.
+/// Rejects a mount point on a shared mount, because the new mount would propagate to the host and
+/// stay there.
 pub(super) fn check_place(place: BorrowedFd<'_>) -> io::Result<()> {
     match mount_of(place)?.is_some_and(|own| has_field(&own, &["shared:"])) {
         true => Err(io::Error::other(
-            "that is within a shared mount, and would be mounted on the host too; mount that one with rslave",
+            "the target is within a shared mount and would propagate to the host; use rslave for \
+             the enclosing mount",
         )),
         false => Ok(()),
     }

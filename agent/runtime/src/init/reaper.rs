@@ -1,17 +1,17 @@
-//! The small init that a container gets with `init: true`: forwards signals to the command,
-//! reaps what is orphaned, and ends as the command does. As `docker run --init`.
+//! The minimal init for `init: true`, like `docker run --init`. It forwards signals, reaps orphans
+//! and exits with the command's status.
 
 use rustix::thread::{CapabilitySet, capability_is_in_bounding_set};
 
 use crate::sys::{self, Forked};
 
-/// Returns in a child, which goes on to exec; the caller's process stays as its init and ends
-/// with it. When no child can be made, the caller goes on itself. `is_visitor`: it is among another container's
-/// processes, whose rights are not known here.
+/// Forks and returns in the child, while the parent becomes init. If the fork fails, returns in the
+/// caller. `is_visitor` means that the PID namespace belongs to another container with unknown
+/// privileges.
 pub(super) fn fork_command(is_visitor: bool) {
     let Ok(Forked::Parent(command)) = sys::fork() else { return };
-    // Its own copies of the pipes to the shim must close, or the shim never hears of the exec. It
-    // has its last identity, and is the container's to look at, as /proc/1/fd/1.
+    // Close the pipes to the shim so that it notices the exec. Privileges are already dropped, so
+    // become dumpable where that is safe, which makes /proc/1/fd/1 usable.
     let is_open = libc::c_ulong::from(!is_visitor && !gives_libraries_away());
     if sys::close_from(3).and_then(|()| sys::prctl(libc::PR_SET_DUMPABLE, is_open)).is_err() {
         sys::exit_now(1);
@@ -19,8 +19,10 @@ pub(super) fn fork_command(is_visitor: bool) {
     forward_and_reap(command)
 }
 
-/// Its own libraries are copies, but not those that the host preloads (`/etc/ld.so.preload`), which /proc/1/map_files opens for writing to who may checkpoint (CVE-2019-5736).
-/// Who has `SYS_ADMIN` has the host anyway.
+/// Returns whether the container could open host libraries for writing through /proc/1/map_files
+/// (CVE-2019-5736). This needs `CHECKPOINT_RESTORE` and affects libraries from
+/// `/etc/ld.so.preload`, which are not copied. A container with `SYS_ADMIN` already controls the
+/// host.
 fn gives_libraries_away() -> bool {
     let has = |right| capability_is_in_bounding_set(right).unwrap_or(false);
     has(CapabilitySet::CHECKPOINT_RESTORE) && !has(CapabilitySet::SYS_ADMIN)
@@ -45,7 +47,7 @@ fn forward_and_reap(command: libc::pid_t) -> ! {
         }
         for signal in crate::launch::signals::wait_for_signals(&signals) {
             if signal != libc::SIGCHLD {
-                // It may have ended just now: the number is its until it is reaped.
+                // The command may have exited, but its PID cannot be reused until it is reaped.
                 let _ = sys::send_signal(command, signal);
             }
         }

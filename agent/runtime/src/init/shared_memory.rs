@@ -1,4 +1,4 @@
-//! The shared memory of another container, which comes with its IPC namespace.
+//! Clones the /dev/shm of a container whose IPC namespace is shared.
 
 use std::fs::File;
 use std::io;
@@ -12,14 +12,14 @@ use rustix::fs::OFlags;
 use crate::rootfs::root_dir::Root;
 use crate::sys;
 
-/// Its /dev/shm, to be mounted here. It is looked for in that container's mount namespace, beneath the
-/// root of this and through no link: the root of its processes (/proc/PID/root) is theirs to choose, with
-/// a link to any folder of the host's in it.
+/// Returns a detached clone of /dev/shm from the given mount namespace, without following symlinks.
+/// /proc/PID/root is not used, because the container controls it and could plant a symlink to a
+/// host directory.
 pub(super) fn of(namespace: &File) -> io::Result<OwnedFd> {
     within(namespace, find)
 }
 
-/// Looks for something in another mount namespace.
+/// Runs `find` inside another mount namespace.
 pub(super) fn within<T>(namespace: &File, find: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     let own = File::open("/proc/self/ns/mnt")?;
     setns(namespace, CloneFlags::CLONE_NEWNS)?;
@@ -32,13 +32,14 @@ fn find() -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY;
     let found = Root::own()?.open_plain(Path::new("/dev/shm"), flags)?;
     if rustix::fs::fstatfs(&found)?.f_type != libc::TMPFS_MAGIC {
-        let why = "the container whose IPC is shared has no shared memory there";
+        let why = "cannot share IPC: the other container's /dev/shm is not a tmpfs";
         return Err(io::Error::other(why));
     }
     let tree = match sys::clone_opened(found.as_fd(), false) {
-        // What is mounted in it is locked there.
+        // EINVAL means that /dev/shm has locked submounts.
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
-            let why = "the container whose IPC is shared has a mount in its /dev/shm, which would come along";
+            let why = "cannot share IPC: the other container has a mount in its /dev/shm, which would \
+                 also be exposed";
             return Err(io::Error::other(why));
         }
         tree => tree?,

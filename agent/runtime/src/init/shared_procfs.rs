@@ -1,5 +1,6 @@
-//! The /proc of another container, which comes with its pid namespace. One of that namespace can only be mounted
-//! from within, where a process that still has the host's rights must not be ([`super::process::Crossing`]).
+//! Clones the /proc of a container whose PID namespace is shared. A new procfs can be mounted only
+//! from inside that namespace, which a privileged process must not enter (see
+//! [`super::process::Crossing`]).
 
 use std::fs::File;
 use std::io;
@@ -14,7 +15,8 @@ use super::shared_memory::within;
 use crate::rootfs::root_dir::{Root, is_procfs};
 use crate::sys;
 
-/// To be mounted here. `mounts` is that container's mount namespace, `pids` its pid namespace.
+/// Returns a detached clone of /proc from the container with mount namespace `mounts` and PID
+/// namespace `pids`.
 pub(super) fn of(mounts: &File, pids: &File) -> io::Result<OwnedFd> {
     let processes = rustix::fs::fstat(pids)?.st_ino;
     within(mounts, || find(processes))
@@ -22,14 +24,15 @@ pub(super) fn of(mounts: &File, pids: &File) -> io::Result<OwnedFd> {
 
 fn find(processes: u64) -> io::Result<OwnedFd> {
     let found = Root::own()?.open_plain(Path::new("/proc"), OFlags::PATH | OFlags::DIRECTORY)?;
-    // It may have the host's there, or nothing.
+    // The container may have the host's procfs there, or none at all.
     let first = fstatat(&found, "1/ns/pid", AtFlags::empty());
     if !is_procfs(found.as_fd())? || !first.is_ok_and(|first| first.st_ino == processes) {
-        let why = "the container whose processes are shared does not have them at its own /proc";
+        let why = "cannot share the PID namespace: the other container's /proc is not the procfs of \
+             that namespace";
         return Err(io::Error::other(why));
     }
     match sys::clone_opened(found.as_fd(), false) {
-        // In a user namespace what is hidden there can't be left out (mount_namespaces(7)).
+        // Locked submounts cannot be omitted, so clone recursively (mount_namespaces(7)).
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
             sys::clone_opened(found.as_fd(), true)
         }

@@ -1,5 +1,5 @@
-//! Namespaces of other containers, on their way from the agent to a new one's first process. They go as descriptors:
-//! a path in /proc would be anybody's who has the agent's pid after it.
+//! Passes other containers' namespaces from the agent to a new container's init. They are sent as
+//! descriptors, because a /proc path would be unsafe if the agent's PID were reused.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -14,16 +14,16 @@ const PROCESSES: u8 = b'P';
 const SHARED_MEMORY: u8 = b'M';
 const END: u8 = b'.';
 
-/// What a container shares with others.
+/// The namespaces that a container shares with other containers.
 #[derive(Debug, Default)]
 pub(crate) struct Joined {
-    /// Entered before all else: network, IPC, host name, cgroups.
+    /// Namespaces that are joined first: network, IPC, UTS and cgroup.
     pub(crate) entered: Vec<File>,
-    /// The pid namespace that its command is born in.
+    /// The PID namespace in which the command is created.
     pub(crate) pids: Option<File>,
-    /// The mount namespace that has the /proc of that.
+    /// A mount namespace that contains that PID namespace's /proc.
     pub(crate) processes: Option<File>,
-    /// The mount namespace that has its shared memory.
+    /// The mount namespace that contains the shared /dev/shm.
     pub(crate) shared_memory: Option<File>,
 }
 
@@ -40,8 +40,12 @@ impl Joined {
         shim.write_all(&[END])
     }
 
+    /// Receives the namespace descriptors from the agent.
+    ///
     /// # Errors
-    /// Not all have come: a container would stay in the host's.
+    ///
+    /// Returns an error if the list is incomplete, which would leave the container in the host's
+    /// namespaces.
     pub(crate) fn receive(agent: &UnixStream) -> io::Result<Self> {
         let mut joined = Self::default();
         loop {
@@ -63,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_agent_that_ends_midway_leaves_no_container_with_a_part() {
+    fn rejects_incomplete_namespace_list() {
         let (agent, shim) = UnixStream::pair().unwrap();
         sys::send_descriptor(&agent, ENTERED, File::open("/").unwrap().as_fd()).unwrap();
         drop(agent);

@@ -4,7 +4,7 @@ use std::os::fd::{AsFd, OwnedFd};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-/// The signals that came in, after waiting for the first.
+/// Waits for a signal on the signalfd and returns all pending signals.
 pub(crate) fn wait_for_signals(fd: &OwnedFd) -> Vec<i32> {
     let mut fds = [PollFd::new(fd.as_fd(), PollFlags::POLLIN)];
     let _ = poll(&mut fds, PollTimeout::NONE);

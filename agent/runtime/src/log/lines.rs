@@ -1,19 +1,19 @@
-//! Cuts a stream into lines.
+//! Splits a byte stream into lines.
 
-/// A longer line comes in pieces.
+/// Maximum line length in bytes. Longer lines are split.
 pub(crate) const MAX_LINE: usize = 1 << 20;
-/// A buffer that had to hold more goes back to the system: a shim is to stay small.
+/// Maximum buffer capacity to retain, which keeps the shim's memory use low.
 const KEPT: usize = 16 << 10;
 
-/// The lines of one stream.
+/// A line splitter for one stream.
 #[derive(Default)]
 pub(crate) struct Lines {
-    /// What has no end yet.
+    /// The current unterminated line.
     partial: Vec<u8>,
 }
 
 impl Lines {
-    /// Gives `each` the lines that have come to their end, which is among the bytes.
+    /// Appends `bytes` and calls `each` for every completed line.
     pub(crate) fn add(&mut self, bytes: &[u8], mut each: impl FnMut(&[u8])) {
         for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
             let ends = usize::from(piece.ends_with(b"\n"));
@@ -33,7 +33,7 @@ impl Lines {
         }
     }
 
-    /// Gives what has no end, because nothing more will come.
+    /// Flushes the buffered line, even if it has no newline.
     pub(crate) fn end(&mut self, mut each: impl FnMut(&[u8])) {
         if !self.partial.is_empty() {
             each(&self.partial);
@@ -42,7 +42,7 @@ impl Lines {
     }
 }
 
-/// Empties a buffer.
+/// Clears a buffer and releases its memory if it has grown large.
 pub(super) fn shrink(buffer: &mut Vec<u8>) {
     buffer.clear();
     if buffer.capacity() > KEPT {
@@ -51,9 +51,10 @@ pub(super) fn shrink(buffer: &mut Vec<u8>) {
     }
 }
 
-/// The last place up to `end` that is not inside a character of UTF-8.
+/// Returns the last UTF-8 character boundary at or before `end`.
 fn character_start(bytes: &[u8], end: usize) -> usize {
     let continues = |at: &usize| bytes[*at] & 0b1100_0000 == 0b1000_0000;
-    // A character has four bytes at the most; what is longer is none.
+    // A character has at most four bytes. If there is no boundary within them, the data is not
+    // UTF-8.
     (end - 3..=end).rev().find(|at| !continues(at)).unwrap_or(end)
 }

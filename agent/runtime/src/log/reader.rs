@@ -1,4 +1,4 @@
-//! The agent's side: reads a log from any point, and follows it while it grows and rotates.
+//! Reads container logs in the agent and follows them across rotations.
 
 use std::collections::VecDeque;
 use std::io;
@@ -10,37 +10,39 @@ use serde::Deserialize;
 use super::rotated_files::{self, End, LogFile, Next};
 use super::time;
 
-/// In place of lines that were deleted before they were read.
-const MISSED: &[u8] = b"(lines are missing here: they were read too slowly, and the log was full)";
-/// How often a log that is followed is looked at.
+/// The placeholder for lines that were deleted before they were read.
+const MISSED: &[u8] = b"(lines are missing here: the log was rotated before they could be read)";
+/// Interval for polling a followed log.
 const POLL: Duration = Duration::from_millis(50);
 
 /// One line of a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogEntry {
-    /// When the container wrote it.
+    /// The time at which the container wrote the line.
     pub time: SystemTime,
-    /// It went to standard error, not output.
+    /// Whether the line was written to standard error.
     pub stderr: bool,
-    /// Without the end of the line.
+    /// The line without its trailing newline.
     pub line: Vec<u8>,
-    /// It had none: nothing more came, or the rest is in the next entry.
+    /// Whether the line had no newline, because the stream ended or the line continues in the next
+    /// entry.
     pub unfinished: bool,
-    /// What this run of the container had written before to standard output and error, each as lines that have ended and
-    /// bytes of the next. Only where earlier entries may be gone: at the head of a file, and after a full disk.
+    /// The position in this run's stdout and stderr before the entry, each as
+    /// `[complete lines, bytes of the next line]`. Set only where earlier entries may be missing:
+    /// at the start of a file and after a full disk.
     pub after: Option<[[u64; 2]; 2]>,
 }
 
-/// Which part of a log to read.
+/// Filters for reading a log.
 #[derive(Debug, Clone, Default)]
 pub struct LogQuery {
-    /// Lines from the end; none: all.
+    /// The number of lines to return from the end, or `None` for all lines.
     pub tail: Option<usize>,
-    /// Not older than this.
+    /// Skip entries before this time.
     pub since: Option<SystemTime>,
-    /// Not newer than this.
+    /// Skip entries after this time.
     pub until: Option<SystemTime>,
-    /// Only what is written when the log is opened.
+    /// Whether to stop where the log ended when it was opened.
     pub until_now: bool,
 }
 
@@ -52,25 +54,25 @@ struct Line {
     after: Option<[[u64; 2]; 2]>,
 }
 
-/// A place in a log. What it has yet to read is not deleted, unless it reads nothing for ten
+/// A cursor in a log. Unread files are protected from deletion unless the reader stalls for ten
 /// seconds while the log is full.
 pub struct LogReader {
     path: PathBuf,
     query: LogQuery,
     ahead: VecDeque<LogEntry>,
     current: Option<LogFile>,
-    /// Read once the current one, which is not written any more, is at its end.
+    /// The file to switch to once the current, already rotated file is exhausted.
     next: Option<Next>,
-    /// Where to stop.
+    /// The position at which to stop.
     end: Option<End>,
 }
 
 impl LogReader {
-    /// Opens the log at the beginning of what the query asks for. A log that does not exist yet
-    /// is an empty one.
+    /// Opens the log at the first entry that matches `query`. A missing log is treated as empty.
     ///
     /// # Errors
-    /// A file that is there and can't be read.
+    ///
+    /// Fails if an existing log file cannot be read.
     pub fn open(path: &Path, query: LogQuery) -> io::Result<Self> {
         let (tail, until_now) = (query.tail, query.until_now);
         let mut reader = Self {
@@ -97,10 +99,11 @@ impl LogReader {
         Ok(reader)
     }
 
-    /// The next line that is there; none at the end of what is written so far.
+    /// Returns the next entry, or `None` if no more are available yet.
     ///
     /// # Errors
-    /// The log can't be read.
+    ///
+    /// Fails if the log cannot be read.
     pub fn next_ready(&mut self) -> io::Result<Option<LogEntry>> {
         loop {
             if let Some(entry) = self.ahead.pop_front() {
@@ -115,10 +118,11 @@ impl LogReader {
         }
     }
 
-    /// The next line, waiting for it if need be.
+    /// Returns the next entry, waiting until one is written.
     ///
     /// # Errors
-    /// The log can't be read.
+    ///
+    /// Fails if the log cannot be read.
     pub async fn next(&mut self) -> io::Result<LogEntry> {
         loop {
             if let Some(entry) = self.next_ready()? {
@@ -128,13 +132,13 @@ impl LogReader {
         }
     }
 
-    /// Whether the log has been removed under this reader, which may not have come to its last file.
+    /// Returns whether the log was removed before this reader reached its end.
     #[must_use]
     pub fn is_cut_short(&self) -> bool {
         self.current.is_some() && !self.is_at_end() && !self.path.parent().is_some_and(Path::exists)
     }
 
-    /// Whether the newest lines have found no space on the disk.
+    /// Returns whether the most recent lines were dropped because the disk is full.
     #[must_use]
     pub fn lacks_its_end(&self) -> bool {
         self.query.until.is_none() && super::loss_mark(&self.path).exists()
@@ -145,13 +149,14 @@ impl LogReader {
         current.zip(self.end).is_some_and(|(current, end)| current.is_at(end))
     }
 
-    /// To the next file; false when the newest is at its end.
+    /// Advances to the next file. Returns false if there is none.
     fn go_on(&mut self) -> io::Result<bool> {
         if let Some(Next { file, missed }) = self.next.take() {
             self.current = Some(file);
             if missed {
                 let next = self.read_current()?;
-                // Who comes back to the log goes on after the time that he has seen last.
+                // Date the placeholder just before the next entry, because clients resume after the
+                // last timestamp they saw.
                 let before =
                     next.as_ref().and_then(|next| next.time.checked_sub(Duration::from_nanos(1)));
                 let time = before.unwrap_or_else(SystemTime::now);
@@ -166,7 +171,7 @@ impl LogReader {
             self.current = LogFile::oldest(&self.path)?;
             return Ok(self.current.is_some());
         };
-        // Lines written between the last read and the rotation are in the current one still.
+        // Do not switch yet: the current file may have gained lines just before it was rotated.
         self.next = current.next(&self.path)?;
         Ok(self.next.is_some())
     }
@@ -176,7 +181,7 @@ impl LogReader {
             && let Some(current) = &mut self.current
             && let Some(line) = current.line()?
         {
-            // A line that is none (a disk that broke) is passed over; the rest is worth having.
+            // Skip corrupt lines so that the rest of the log stays readable.
             let Some(entry) = parse(&line) else { continue };
             let wanted = self.query.since.is_none_or(|since| entry.time >= since)
                 && self.query.until.is_none_or(|until| entry.time <= until);

@@ -1,7 +1,7 @@
-//! The files of a log as one: read from the oldest to the newest while the writer renames them.
+//! Reads rotated log files as one sequence, oldest first, while the writer renames them.
 //!
-//! Whoever reads a file holds a shared lock on it. The writer deletes the oldest files first, and
-//! none that is locked, so a reader always finds the one that follows (flock(2)).
+//! Readers hold a shared flock(2) on their current file. The writer deletes the oldest files first
+//! and stops at a locked file, so a reader can find the next file.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, BufRead, BufReader, ErrorKind, Seek, SeekFrom};
@@ -12,36 +12,37 @@ use std::time::Duration;
 
 use super::rotated;
 
-/// Far more than there ever are.
+/// Upper bound on rotation numbers, far above any real value.
 const MAX_AGE: u32 = 1000;
-/// The writer renames the files one after the other, and perhaps again: while it does, some may seem to be missing.
+/// Maximum number of consecutive missing rotation numbers to skip. Gaps appear briefly during a
+/// rotation.
 const MOST_HOLES: u32 = 3;
-/// Looks at files that are being renamed, and the time between two of them.
+/// Maximum number of scans while files are being renamed.
 const TRIES: u32 = 200;
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// A file of the log, which stays while it is read.
+/// An open log file, locked against deletion.
 pub(super) struct LogFile {
     reader: BufReader<File>,
     inode: u64,
     position: u64,
 }
 
-/// What comes after a file.
+/// The file that follows the current file.
 pub(super) struct Next {
     pub(super) file: LogFile,
-    /// Files between them are gone: the writer has waited long enough.
+    /// Whether files in between were deleted because the reader was too slow.
     pub(super) missed: bool,
 }
 
-/// A place in the log.
+/// A position in the log.
 #[derive(Clone, Copy)]
 pub(super) struct End {
     inode: u64,
     position: u64,
 }
 
-/// The files that are there, the newest first, by age and inode.
+/// Lists the log files as `(rotation number, inode)`, newest first.
 fn files(path: &Path) -> io::Result<Vec<(u32, u64)>> {
     let (mut found, mut holes) = (Vec::new(), 0);
     for age in 0..MAX_AGE {
@@ -58,7 +59,7 @@ fn files(path: &Path) -> io::Result<Vec<(u32, u64)>> {
     Ok(found)
 }
 
-/// The end of what is written now; none when there is no log yet.
+/// Returns the current end of the log, or `None` if it does not exist yet.
 pub(super) fn end(path: &Path) -> io::Result<Option<End>> {
     for age in 0..=MOST_HOLES {
         match fs::metadata(rotated(path, age)) {
@@ -70,7 +71,8 @@ pub(super) fn end(path: &Path) -> io::Result<Option<End>> {
     Ok(None)
 }
 
-/// Looks until it is certain what there is: what is taken for the end of a log would be one without a word.
+/// Retries `look` until it gives a definite result, so that a rotation is never mistaken for the
+/// end of the log.
 fn certainly<T>(look: impl Fn() -> io::Result<Option<T>>) -> io::Result<T> {
     for _ in 0..TRIES {
         if let Some(found) = look()? {
@@ -78,11 +80,11 @@ fn certainly<T>(look: impl Fn() -> io::Result<Option<T>>) -> io::Result<T> {
         }
         thread::sleep(PAUSE);
     }
-    Err(io::Error::new(ErrorKind::ResourceBusy, "the log's files are being renamed; try again"))
+    Err(io::Error::new(ErrorKind::ResourceBusy, "the log files are being rotated; try again"))
 }
 
 impl LogFile {
-    /// None when the file has gone elsewhere meanwhile, or the writer is about to delete it.
+    /// Opens and locks a log file. Returns `None` if it was renamed or is being deleted.
     fn open(path: &Path, inode: u64) -> io::Result<Option<Self>> {
         let file = match File::open(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -98,7 +100,7 @@ impl LogFile {
         Ok(is_it.then(|| Self { reader: BufReader::new(file), inode, position: 0 }))
     }
 
-    /// None when there is no log yet.
+    /// Opens the oldest file, or returns `None` if the log does not exist yet.
     pub(super) fn oldest(path: &Path) -> io::Result<Option<Self>> {
         certainly(|| match files(path)?.pop() {
             Some((age, inode)) => Ok(Self::open(&rotated(path, age), inode)?.map(Some)),
@@ -106,11 +108,11 @@ impl LogFile {
         })
     }
 
-    /// The file that the writer went on with after this one; none while this is the newest.
+    /// Opens the next newer file, or returns `None` if this is the newest.
     pub(super) fn next(&self, path: &Path) -> io::Result<Option<Next>> {
         certainly(|| {
-            // One that is renamed during the look may be seen twice, and none is passed over: both
-            // go from newer to older places.
+            // Both the scan and renames move toward higher numbers, so a file may be seen twice but
+            // is never missed.
             let files = files(path)?;
             let own = files.iter().position(|(_, inode)| *inode == self.inode);
             let (next, missed) = match own {
@@ -127,7 +129,7 @@ impl LogFile {
         })
     }
 
-    /// The next line, with its end; none when there is no whole one.
+    /// Returns the next complete line including its newline, if there is one.
     pub(super) fn line(&mut self) -> io::Result<Option<Vec<u8>>> {
         let mut line = Vec::new();
         self.reader.read_until(b'\n', &mut line)?;
@@ -136,7 +138,8 @@ impl LogFile {
             return Ok(Some(line));
         }
         if !line.is_empty() {
-            // The rest is on its way; or this is taken back, as the disk is full.
+            // Rewind: the line is still being written, or will be truncated because the disk is
+            // full.
             self.reader.seek(SeekFrom::Start(self.position))?;
         }
         Ok(None)

@@ -1,4 +1,4 @@
-//! Where a container's output goes besides the clients that are attached to it.
+//! Writes container output to the log file and the journal.
 
 use std::io;
 use std::os::unix::net::UnixDatagram;
@@ -11,17 +11,18 @@ use super::writer::{Stream, Writer};
 
 const JOURNAL: &str = "/run/systemd/journal/socket";
 
-/// A log driver's sink, in the words of `docker run --log-driver`.
+/// The destinations selected by a container's log driver (`docker run --log-driver`).
 pub(crate) struct Sink {
-    /// The file that `logs` reads. With `none` there is none.
+    /// The file that `logs` reads, or `None` with the `none` driver.
     file: Option<Writer>,
     journal: Option<Journal>,
-    /// Of standard output and error.
+    /// The line splitters for stdout and stderr.
     lines: [Lines; 2],
 }
 
 impl Sink {
-    /// `journal`: the fields that each entry gets, as `NAME=value` lines; empty: no journal.
+    /// Opens the sink. `journal` holds the `NAME=value` lines added to each journal entry. If it is
+    /// empty, the journal is not used.
     pub(crate) fn open(
         file: &Path,
         max_size: u64,
@@ -44,13 +45,13 @@ impl Sink {
         lines[stream as usize].add(bytes, keep(file, journal, stream));
     }
 
-    /// Writes what has no end of line, because nothing more will come.
+    /// Writes the unterminated last line of a stream.
     pub(crate) fn flush_partial(&mut self, stream: Stream) {
         let Self { file, journal, lines } = self;
         lines[stream as usize].end(keep(file, journal, stream));
     }
 
-    /// Output is better left where it is: see [`Writer::is_held`].
+    /// Returns whether the caller should stop reading output. See [`Writer::is_held`].
     pub(crate) fn is_held(&self) -> bool {
         self.file.as_ref().is_some_and(Writer::is_held)
     }
@@ -78,14 +79,15 @@ fn keep<'a>(
     }
 }
 
-/// The host's journal, by its native protocol: one datagram an entry; fields as `NAME=value`
-/// lines, or with a length where a value has a line break (systemd, "Native Journal Protocol").
+/// A journald client that sends one datagram per entry. Fields are `NAME=value` lines, or
+/// length-prefixed if they may contain newlines (systemd, "Native Journal Protocol").
 struct Journal {
     socket: UnixDatagram,
     fields: Vec<u8>,
 }
 
-/// A longer line is split: a socket takes no datagram above some 200 KiB.
+/// Maximum message size in bytes. Longer lines are split, because datagrams are limited to about
+/// 200 KiB.
 const MAX_ENTRY: usize = 128 << 10;
 
 impl Journal {
@@ -110,8 +112,8 @@ impl Journal {
         entry.extend_from_slice(&(line.len() as u64).to_le_bytes());
         entry.extend_from_slice(line);
         entry.push(b'\n');
-        // A journal that is full or gone must not hold the container up: the entry is lost to it,
-        // and is in the file.
+        // A full or stopped journal must not block the container. The entry is still in the log
+        // file.
         let _ = self.socket.send(&entry);
     }
 }

@@ -64,12 +64,12 @@ fn the_end_of_a_log_without_a_newline_is_kept() {
 }
 
 #[test]
-fn lines_are_whole_up_to_a_bound_and_lose_nothing_beyond() {
+fn long_lines_are_split_without_loss() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
     let mut writer = Sink::open(&path, 64 << 20, 2, "").unwrap();
     let most = "x".repeat(MAX_LINE);
-    // A character that would be cut in two.
+    // The limit falls inside a multi-byte character.
     let longer = format!("{}ü{}", "y".repeat(MAX_LINE - 1), "z".repeat(10));
     for line in [&most, &longer] {
         for piece in line.as_bytes().chunks(16 << 10) {
@@ -81,11 +81,10 @@ fn lines_are_whole_up_to_a_bound_and_lose_nothing_beyond() {
     let read = lines(&mut reader);
     assert!(read[0] == most, "{} bytes of {}", read[0].len(), most.len());
     assert_eq!(read.len(), 3);
-    assert!(read[1..].concat() == longer, "cut between characters");
+    assert!(read[1..].concat() == longer, "lines must be split at a character boundary");
 }
 
-/// Whatever the size and the number of files: a follower that looks now and then, and one that does
-/// so while the writer goes on.
+/// A polling follower runs concurrently with the writer, for several file sizes and counts.
 #[test]
 fn a_follower_gets_every_line_whatever_the_rotation() {
     for (size, files) in [(200, 1), (200, 2), (5000, 1), (5000, 3)] {
@@ -113,7 +112,7 @@ fn a_follower_gets_every_line_whatever_the_rotation() {
             (0..20_000).find(|number| seen.get(*number) != Some(&format!("line {number}")));
         assert_eq!((missing, seen.len()), (None, 20_000), "{files} files of {size} bytes");
         drop(reader);
-        // What was kept for it goes with the next file.
+        // The backlog kept for the reader is deleted at the next rotation.
         let mut writer = Sink::open(&path, size, files, "").unwrap();
         (0..1000).for_each(|_| writer.write(Stream::Stdout, b"more\n"));
         assert_eq!(dir.path().read_dir().unwrap().count(), files as usize);
@@ -121,7 +120,7 @@ fn a_follower_gets_every_line_whatever_the_rotation() {
 }
 
 #[test]
-fn a_reader_that_hangs_is_told_what_it_has_missed() {
+fn stalled_reader_gets_gap_marker() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
     let mut writer = Sink::open(&path, 100, 1, "").unwrap();
@@ -134,7 +133,7 @@ fn a_reader_that_hangs_is_told_what_it_has_missed() {
         writer.write(Stream::Stdout, b"on and on\n");
     }
     while writer.is_held() {
-        assert!(begun.elapsed() < Duration::from_secs(20), "held up for ever");
+        assert!(begun.elapsed() < Duration::from_secs(20), "the writer is still blocked");
         std::thread::sleep(Duration::from_millis(50));
         writer.try_to_go_on();
     }
@@ -142,7 +141,7 @@ fn a_reader_that_hangs_is_told_what_it_has_missed() {
     let read: Vec<_> = std::iter::from_fn(|| reader.next_ready().unwrap()).collect();
     let is_gap = |entry: &LogEntry| entry.line.starts_with(b"(lines are missing here");
     let gap = read.iter().position(is_gap).unwrap();
-    // Whoever has seen that, and comes back, gets what follows.
+    // A client that resumes after the marker must receive the following entries.
     assert!(read[gap].time < read[gap + 1].time, "{read:?}");
     assert_eq!(read.last().unwrap().line, b"last");
     drop(reader);
@@ -150,7 +149,7 @@ fn a_reader_that_hangs_is_told_what_it_has_missed() {
 }
 
 #[test]
-fn a_log_that_grows_has_an_end_for_who_does_not_follow() {
+fn non_following_reader_stops_at_initial_end() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
     let mut writer = Sink::open(&path, 1 << 20, 2, "").unwrap();
@@ -167,7 +166,7 @@ fn a_log_that_grows_has_an_end_for_who_does_not_follow() {
 }
 
 #[test]
-fn a_reader_knows_when_the_rest_has_been_removed() {
+fn reader_detects_removed_log() {
     for (count, is_cut_short) in [(1, false), (20, true)] {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");

@@ -1,9 +1,9 @@
-//! RFC 3339 times with nanoseconds, UTC, written and read without a calendar library: the shim
-//! writes one for every line.
+//! Formats and parses RFC 3339 UTC timestamps with nanoseconds. Avoids a calendar library because
+//! the shim needs one for every line.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// `2026-01-31T23:59:59.123456789Z`
+/// Formats a time like `2026-01-31T23:59:59.123456789Z`.
 pub(crate) fn format(time: SystemTime) -> String {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     let seconds = since.as_secs();
@@ -13,7 +13,7 @@ pub(crate) fn format(time: SystemTime) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{nanos:09}Z")
 }
 
-/// The time that [`format`] wrote; none for another text.
+/// Parses a timestamp produced by [`format`]. Returns `None` if it is malformed.
 pub(crate) fn parse(text: &str) -> Option<SystemTime> {
     let number = |from: usize, to: usize| text.get(from..to)?.parse::<u64>().ok();
     let (year, month, day) = (number(0, 4)?, number(5, 7)?, number(8, 10)?);
@@ -27,7 +27,8 @@ pub(crate) fn parse(text: &str) -> Option<SystemTime> {
     Some(UNIX_EPOCH + Duration::from_secs(seconds) + Duration::from_nanos(nanos))
 }
 
-/// Days since 1970-01-01 to a date. Years begin in March here, so that the leap day is the last.
+/// Converts days since 1970-01-01 to a date. Internally, years start in March so that the leap day
+/// comes last.
 fn civil(days: u64) -> (u64, u64, u64) {
     let days = days + 719_468;
     let era = days / 146_097;
@@ -41,7 +42,7 @@ fn civil(days: u64) -> (u64, u64, u64) {
     (year_of_era + era * 400 + u64::from(month <= 2), month, day)
 }
 
-/// The reverse of [`civil`].
+/// Converts a date to days since 1970-01-01. This is the inverse of [`civil`].
 fn days(year: u64, month: u64, day: u64) -> Option<u64> {
     let year = year.checked_sub(u64::from(month <= 2))?;
     let (era, year_of_era) = (year / 400, year % 400);

@@ -1,5 +1,5 @@
-//! The shim's side: appends lines, never for long and never fatally.
-//! What a full disk does not take is dropped and counted; the count is written once there is room.
+//! Appends log lines in the shim without blocking for long or failing. Lines that do not fit on a
+//! full disk are dropped, and their count is logged once there is space.
 
 use std::fmt::Display;
 use std::fs::{self, File, OpenOptions};
@@ -10,11 +10,12 @@ use std::time::{Duration, Instant, SystemTime};
 use super::lines::shrink;
 use super::{loss_mark, rotated};
 
-/// What may lie there beyond the log's own size for readers that are behind; one file at the least.
+/// Maximum bytes kept beyond the configured log size for slow readers. At least one extra file is
+/// allowed.
 const BACKLOG: u64 = 64 << 20;
-/// The same in files, which are all renamed for each new one.
+/// Maximum number of extra files kept for slow readers. Every rotation renames all of them.
 const MOST_BACKLOG: u64 = 64;
-/// For a reader that gets no further while the log is full.
+/// How long a stalled reader may block rotation.
 const READERS_PATIENCE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,17 +39,18 @@ pub(crate) struct Writer {
     size: u64,
     max_size: u64,
     max_files: u32,
-    /// Files that there are, the one being written too.
+    /// The number of log files, including the active file.
     files: u32,
-    /// Since when a reader keeps the log from a new file.
+    /// The time since which a reader has been blocking rotation.
     held_since: Option<Instant>,
     entry: Vec<u8>,
     dropped: u64,
-    /// The last run has lost lines, and the log does not say so yet.
+    /// Whether the previous run dropped lines that have not been reported in the log yet.
     is_loss_before: bool,
-    /// Of standard output and error: lines that have ended, and bytes of the next.
+    /// The position in stdout and stderr, each as `[complete lines, bytes of the next line]`.
     written: [[u64; 2]; 2],
-    /// The entries before the next may be gone when that is read, so it says what was written before it.
+    /// Whether the next entry must record its stream position because earlier entries may be
+    /// missing.
     is_after_break: bool,
 }
 
@@ -75,23 +77,25 @@ impl Writer {
         Ok(writer)
     }
 
-    /// The log is full and a reader has yet to read it: more output is better left where it is.
+    /// Returns whether a slow reader is blocking rotation, in which case the caller should stop
+    /// reading output.
     pub(crate) fn is_held(&self) -> bool {
         self.held_since.is_some()
     }
 
-    /// Looks whether the reader has gone on, or has had its time.
+    /// Retries a blocked rotation, which succeeds once the reader has advanced or timed out.
     pub(crate) fn try_to_go_on(&mut self) {
         if self.is_held() {
             self.rotate();
         }
     }
 
-    /// Adds a line, with its end where it has one.
+    /// Appends a line, including its newline if it has one.
     pub(crate) fn append(&mut self, stream: Stream, line: &[u8], now: &str) {
         if !self.tell_losses(now) || !self.put(stream, line, now) {
             if self.dropped == 0 {
-                // An empty file takes no room. Where not even that is to be had, nothing tells.
+                // An empty marker file needs no data blocks. If even that fails, the loss cannot be
+                // flagged.
                 let _ = File::create(loss_mark(&self.path));
             }
             self.dropped += 1;
@@ -104,12 +108,12 @@ impl Writer {
         }
     }
 
-    /// Whether the log tells of all that it has lost.
+    /// Logs any unreported dropped lines. Returns false if that failed.
     fn tell_losses(&mut self, now: &str) -> bool {
         if !self.is_loss_before && self.dropped == 0 {
             return true;
         }
-        self.is_loss_before = self.is_loss_before && !self.tell_loss("the last run's last", now);
+        self.is_loss_before = self.is_loss_before && !self.tell_loss("the previous run's last", now);
         if self.is_loss_before || self.dropped > 0 && !self.tell_loss(self.dropped, now) {
             return false;
         }
@@ -118,7 +122,7 @@ impl Writer {
         true
     }
 
-    /// Whether there was room to. `which`: lines.
+    /// Logs that the lines described by `which` were dropped. Returns whether that succeeded.
     fn tell_loss(&mut self, which: impl Display, now: &str) -> bool {
         let note = format!("{which} log lines were lost: no space on the disk\n");
         let is_told = self.put(Stream::Stderr, note.as_bytes(), now);
@@ -126,7 +130,7 @@ impl Writer {
         is_told
     }
 
-    /// Whether the entry is in the file, whole.
+    /// Writes one entry and returns whether it was written completely.
     fn put(&mut self, stream: Stream, line: &[u8], now: &str) -> bool {
         self.entry.clear();
         self.entry.extend_from_slice(b"{\"log\":\"");
@@ -158,16 +162,15 @@ impl Writer {
                 true
             }
             Err(_) => {
-                // Takes half an entry back, so that the next begins on a line of its own.
+                // Truncate the partial entry so that the next entry starts on a new line.
                 let _ = file.set_len(self.size);
                 false
             }
         }
     }
 
-    /// Goes on in a new file, and deletes the oldest ones that are too many then. A file that is
-    /// being read stays, and those after it: each reader gets every line. When there are too many
-    /// of them, the current file goes on growing instead.
+    /// Starts a new file and deletes the excess old files. A file that is being read is kept, along
+    /// with all newer files. If the backlog is full, the current file keeps growing instead.
     fn rotate(&mut self) {
         let waited = self.held_since.is_some_and(|since| since.elapsed() >= READERS_PATIENCE);
         while self.files >= self.max_files && delete(&rotated(&self.path, self.files - 1), waited) {
@@ -180,8 +183,8 @@ impl Writer {
         }
         self.held_since = None;
         for age in (0..self.files).rev() {
-            // What can't be renamed is overwritten or goes on growing; better than losing the
-            // container.
+            // If the rename fails, the file is overwritten or keeps growing. That is better than
+            // failing the container.
             let _ = fs::rename(rotated(&self.path, age), rotated(&self.path, age + 1));
         }
         self.file = append(&self.path).ok();
@@ -191,14 +194,15 @@ impl Writer {
     }
 }
 
-/// Whether it is gone. A file that is being read stays, unless it has to go `anyway`.
+/// Deletes a log file and returns whether its slot is free. A file that is being read is kept
+/// unless `anyway` is set.
 fn delete(path: &Path, anyway: bool) -> bool {
     let Ok(file) = File::open(path) else { return true };
-    // Held until it is deleted: nobody begins to read it meanwhile.
+    // Hold the lock until the file is deleted so that no reader can start on it.
     if !anyway && file.try_lock().is_err() {
         return false;
     }
-    // What can't be deleted is overwritten by the next.
+    // If deletion fails, the next rename overwrites the file.
     let _ = fs::remove_file(path);
     true
 }
@@ -207,7 +211,7 @@ fn append(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).open(path)
 }
 
-/// JSON string contents (RFC 8259, section 7); bytes that are no UTF-8 become U+FFFD.
+/// Escapes bytes as JSON string contents (RFC 8259, section 7). Invalid UTF-8 becomes U+FFFD.
 fn escape(bytes: &[u8], out: &mut Vec<u8>) {
     for chunk in bytes.utf8_chunks() {
         for &byte in chunk.valid().as_bytes() {

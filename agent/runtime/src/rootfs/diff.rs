@@ -1,7 +1,7 @@
-//! What a container has changed of its image.
+//! Lists a container's filesystem changes relative to its image (`docker diff`).
 //!
-//! How much that is, and how deep, is up to the container: it is walked without recursion, and the answer
-//! has an end.
+//! The container controls the number and depth of changes, so the walk is iterative and the result
+//! is size-limited.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -16,14 +16,15 @@ use crate::init::mounts::MOUNTS;
 use crate::init::nested_mounts::link;
 use crate::init_config::Rootfs;
 
-/// Bytes of all paths together: some 300,000 changes.
+/// Maximum total size of the listed paths in bytes, about 300,000 changes.
 const MOST: usize = 32 << 20;
 
-/// What differs between a container's writable folder and its layers, in Docker's letters, sorted
-/// by path.
+/// Returns the paths that a container has added (`A`), changed (`C`) or deleted (`D`), sorted by
+/// path.
 ///
 /// # Errors
-/// A folder that can't be read, more changes than can be listed, or `is_wanted` has said no.
+///
+/// Fails if a directory is unreadable, there are too many changes, or `is_wanted` returns false.
 pub fn diff(rootfs: &Rootfs, is_wanted: &dyn Fn() -> bool) -> io::Result<Vec<(char, PathBuf)>> {
     let mut changes = changes(rootfs, MOST, is_wanted).map_err(|error| match error.kind() {
         io::ErrorKind::FileTooLarge => {
@@ -36,7 +37,7 @@ pub fn diff(rootfs: &Rootfs, is_wanted: &dyn Fn() -> bool) -> io::Result<Vec<(ch
     let is_given = |path: &Path| given.iter().any(|own| path == Path::new("/").join(own));
     let (ours, mut changes): (Vec<_>, Vec<_>) =
         changes.into_iter().partition(|(letter, path)| *letter == 'A' && is_given(path));
-    // A folder that changed only because of those.
+    // Omit directories that changed only because the runtime created mount points in them.
     let Rootfs::Overlay { lower, upper, .. } = rootfs;
     let (upper, mut image) = (Folder::at(upper)?, Image::open(lower)?);
     let rights = |found: Stat| (found.st_mode, found.st_uid, found.st_gid);
@@ -57,17 +58,20 @@ pub fn diff(rootfs: &Rootfs, is_wanted: &dyn Fn() -> bool) -> io::Result<Vec<(ch
     Ok(changes)
 }
 
-/// What every container gets when its image lacks it, to mount on and for programs that look for it; from its root.
+/// Paths, relative to the rootfs, that the runtime creates in every container if the image lacks
+/// them.
 pub const MOUNT_POINTS: [&str; 8] =
     [".dockerenv", "dev", "proc", "sys", "etc/hostname", "etc/hosts", MTAB, "etc/resolv.conf"];
 
-/// The one of them that nothing is mounted on, so that a container may put its own there.
+/// The entry of [`MOUNT_POINTS`] that is a symlink rather than a mount, so a container can replace
+/// it.
 const MTAB: &str = "etc/mtab";
 
-/// Those of [`MOUNT_POINTS`] that are not a container's own doing.
+/// Returns the entries of [`MOUNT_POINTS`] that the runtime created rather than the container.
 ///
 /// # Errors
-/// Its layers can't be opened.
+///
+/// Fails if the layers cannot be opened.
 pub fn mount_points(rootfs: &Rootfs) -> io::Result<Vec<&'static str>> {
     let Rootfs::Overlay { lower, upper, .. } = rootfs;
     let (folder, name) = split(Path::new(MTAB));
@@ -88,11 +92,11 @@ fn changes(
     let mut changes = Vec::new();
     let mut memory = Memory::new(most);
     let mut walk = Walk::new(&upper);
-    // The folder that was made anew, in the place of one of the image's, with all that is in it.
+    // The current opaque directory, which replaces a whole subtree of the image.
     let mut anew: Option<PathBuf> = None;
     while let Some(entry) = walk.next()? {
         if !is_wanted() {
-            return Err(io::Error::other("nobody waits for it any more"));
+            return Err(io::Error::other("the diff was cancelled"));
         }
         let letter = match is_whiteout(&entry.found) {
             true => 'D',
@@ -119,24 +123,26 @@ fn changes(
     Ok(changes)
 }
 
-/// Overlayfs's mark for what is gone: a character device 0:0.
+/// Returns whether the file is an overlayfs whiteout: a 0:0 character device.
 fn is_whiteout(found: &Stat) -> bool {
     kind(found) == FileType::CharacterDevice && found.st_rdev == 0
 }
 
-/// Whether it hides all that the layers below have there (kernel's overlayfs.rst, "whiteouts and opaque directories").
+/// Returns whether a directory hides its lower layers (overlayfs.rst, "whiteouts and opaque
+/// directories").
 fn is_opaque(folder: &Folder) -> bool {
     let mut value = [0];
     rustix::fs::fgetxattr(folder, "trusted.overlay.opaque", &mut value[..]).is_ok()
         && value == *b"y"
 }
 
-/// The layers that a container is made of.
+/// A merged view of a container's lower layers.
 struct Image {
     layers: Vec<Folder>,
-    /// The folder that was asked for last, in those that have it.
+    /// The most recently requested directory, opened in each layer that provides it.
     open: (PathBuf, Vec<Folder>),
-    /// For the root and each name of that one's path, the numbers of the layers that are seen there.
+    /// The indexes of the visible layers at the root and at each component of that directory's
+    /// path.
     seen: Vec<Vec<usize>>,
 }
 
@@ -150,7 +156,7 @@ impl Image {
         Ok(Self { layers, open: (PathBuf::new(), top), seen })
     }
 
-    /// A folder in the layers that have it, the topmost first.
+    /// Opens a directory in each layer that provides it, topmost first.
     fn folders(&mut self, path: &Path) -> &[Folder] {
         if self.open.0 != path {
             let common = path.iter().zip(&self.open.0).take_while(|(a, b)| a == b).count();
@@ -167,7 +173,8 @@ impl Image {
         &self.open.1
     }
 
-    /// Those of its parent's layers that have a folder, down to the first that hides the others.
+    /// Returns the parent's layers that contain the directory, up to the first layer that hides the
+    /// rest.
     fn seen_at(&self, path: &Path) -> Vec<usize> {
         let mut seen = Vec::new();
         for &layer in self.seen.last().into_iter().flatten() {
@@ -191,7 +198,8 @@ impl Image {
         found.filter(|found| !is_whiteout(found))
     }
 
-    /// What it has in a folder, and the container's own in that place has not.
+    /// Returns the names in the image's directory `path` that the container's directory `own`
+    /// lacks.
     fn lacking(
         &mut self,
         path: &Path,
@@ -228,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_told_from_additions() {
+    fn distinguishes_changes_from_additions() {
         let dir = tempfile::tempdir().unwrap();
         let rootfs = rootfs(dir.path());
         for file in [
@@ -248,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_folder_that_was_made_anew_lacks_is_gone() {
+    fn opaque_dir_reports_missing_entries_as_deleted() {
         if !rustix::process::geteuid().is_root() {
             return;
         }
@@ -280,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_layer_hides_is_not_the_images() {
+    fn hidden_lower_files_are_not_part_of_image() {
         let dir = tempfile::tempdir().unwrap();
         let at = |path: &str| dir.path().join(path);
         for layer in ["upper", "top", "bottom"] {
@@ -296,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_depth_nor_number_is_the_containers_to_choose() {
+    fn limits_depth_and_number_of_changes() {
         let dir = tempfile::tempdir().unwrap();
         let rootfs = rootfs(dir.path());
         for number in 0..100 {
@@ -305,7 +313,7 @@ mod tests {
         assert!(diff(&rootfs, &|| false).is_err());
         let error = changes(&rootfs, 1000, &|| true).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
-        // A path that no system call takes; each step is made from the folder before.
+        // Exceed PATH_MAX by creating each directory relative to its parent.
         let name = "a".repeat(200);
         let mut folder = Folder::at(&dir.path().join("upper")).unwrap();
         for _ in 0..25 {

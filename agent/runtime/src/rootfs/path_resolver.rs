@@ -1,5 +1,8 @@
-//! A container's files, as the runtime finds its way in them. A link that is in a volume may be another container's, which
-//! would so read and write all that this one has: it leads to nothing but that volume, or the part that the other had.
+//! Resolves paths inside a container's filesystem.
+//!
+//! Another container may have planted a symlink in a shared volume to gain access to this
+//! container's files. Such a symlink must resolve within its mount, and within the subtree that the
+//! other container could write to.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -15,24 +18,28 @@ use crate::rootfs::root_dir::is_procfs;
 
 pub(crate) struct View {
     root: Folder,
-    /// Places of mounts, each with the parts of it that containers have had.
+    /// Mount points, each with the subtrees that containers could write to.
     written: Vec<(PathBuf, Written)>,
 }
 
-/// A link that was followed, with the mount that it is in.
+/// A followed symlink and the ID of the mount that its target must stay in.
 pub(crate) struct Bound {
     link: PathBuf,
     mount: u64,
 }
 
 impl Bound {
+    /// Checks that `reached` is on the same mount as the symlink.
+    ///
     /// # Errors
-    /// What was reached by the link is of another mount.
+    ///
+    /// Returns an error if it is on a different mount.
     pub(crate) fn check(&self, reached: impl AsFd) -> io::Result<()> {
         match mount_of(reached)? == self.mount {
             true => Ok(()),
             false => Err(io::Error::other(format!(
-                "the link {} leads out of the mount that it is in; if it is yours, name what it leads to",
+                "symlink {} points outside its mount; if you created the symlink, specify its \
+                 target directly",
                 self.link.display()
             ))),
         }
@@ -44,13 +51,14 @@ impl View {
         Self { root, written: Vec::new() }
     }
 
-    /// The same where containers have had these parts of the mounts at these targets.
+    /// Sets the container-writable subtrees of the mounts at the given targets.
     pub(crate) fn with_written(self, written: Vec<(PathBuf, Written)>) -> Self {
         let placed = |(target, parts): (PathBuf, _)| (self.place(&target).unwrap_or(target), parts);
         Self { written: written.into_iter().map(placed).collect(), root: self.root }
     }
 
-    /// A path without links to the same place, if all links on the way are among the container's own files.
+    /// Returns the symlink-free equivalent of `path`, or `None` unless all of its symlinks are in
+    /// the container's rootfs.
     pub(crate) fn own_way(&self, path: &Path) -> Option<PathBuf> {
         match self.plain(path, OFlags::PATH) {
             Err(error) if error.raw_os_error() == Some(libc::ELOOP) => {}
@@ -60,10 +68,11 @@ impl View {
         bound.is_none().then_some(place)
     }
 
-    /// Opens what a path means to the container's processes.
+    /// Opens `path` as the container's processes would resolve it.
     ///
     /// # Errors
-    /// Those of [`Self::place`].
+    ///
+    /// Returns an error if [`Self::place`] fails or the file cannot be opened.
     pub(crate) fn open(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
         match self.plain(path, flags) {
             Err(error) if error.raw_os_error() == Some(libc::ELOOP) => {}
@@ -78,25 +87,28 @@ impl View {
         self.plain(&place, flags)
     }
 
-    /// Whether something is among the container's own files, and in none of its mounts.
+    /// Returns whether `opened` is on the container's rootfs rather than on another mount.
     pub(crate) fn is_own(&self, opened: impl AsFd) -> io::Result<bool> {
         Ok(mount_of(opened)? == mount_of(&self.root)?)
     }
 
-    /// [`Self::open`] for a folder.
+    /// Opens a directory with [`Self::open`].
     pub(crate) fn folder(&self, path: &Path) -> io::Result<Folder> {
         self.open(path, OFlags::RDONLY | OFlags::DIRECTORY).map(Folder::from)
     }
 
-    /// The path without links. Its last names may be missing.
+    /// Resolves all symlinks in `path`. Trailing components need not exist.
     ///
     /// # Errors
-    /// ELOOP for too many links, and for one that leads out of /proc; words for one that leads out of another mount.
+    ///
+    /// Returns `ELOOP` for too many symlinks or a symlink that leaves /proc, and a descriptive
+    /// error for a symlink that leaves another mount.
     pub(crate) fn place(&self, path: &Path) -> io::Result<PathBuf> {
         self.resolve(path).map(|(place, _)| place)
     }
 
-    /// A folder that is to be walked, and what the links to it do not lead beyond.
+    /// Opens a directory for traversal. If it was reached through a symlink in a mount, also
+    /// returns the boundary that the traversal must not cross.
     pub(crate) fn top(&self, path: &Path) -> io::Result<(Folder, Option<Bound>)> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY;
         match self.plain(path, flags) {
@@ -127,7 +139,8 @@ impl View {
         Ok((here, last))
     }
 
-    /// Of a link and the place that it leads to, in one mount.
+    /// Checks that a symlink's target on the same mount stays within the container-writable
+    /// subtree.
     fn check_part(&self, link: &Path, place: &Path) -> io::Result<()> {
         let around = self.written.iter().filter_map(|(mount, parts)| {
             Some((link.strip_prefix(mount).ok()?, place.strip_prefix(mount).ok()?, parts))
@@ -135,7 +148,8 @@ impl View {
         match around.min_by_key(|(link, ..)| link.as_os_str().len()) {
             Some((from, to, parts)) if !parts.lets_lead(from, to) => {
                 Err(io::Error::other(format!(
-                    "the link {} leads out of what a container could write to; if it is yours, name what it leads to",
+                    "symlink {} points outside the directory that a container could write to; if \
+                     you created the symlink, specify its target directly",
                     link.display()
                 )))
             }
@@ -143,7 +157,8 @@ impl View {
         }
     }
 
-    /// `followed`: each link, after the folder that it is in.
+    /// Resolves `path` from `here`, recording each symlink's parent directory and path in
+    /// `followed`.
     fn walk(
         &self,
         path: &Path,

@@ -1,6 +1,8 @@
-//! A container's root, as the way of the runtime to what it reads, writes and mounts over in there: whoever
-//! owns an image, a volume or a process of the container may change any path while it is walked. So each
-//! is walked once ([`Folder`]), and what was opened is used by its descriptor.
+//! Race-free access to paths in a container's rootfs.
+//!
+//! An attacker who controls the image, a volume or a container process can change a path while it
+//! is being resolved (TOCTOU). Each path is therefore resolved once ([`Folder`]) and then used
+//! through its file descriptor.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -18,34 +20,38 @@ use crate::init_config::IdRange;
 use crate::rootfs::path_resolver::View;
 use crate::sys;
 
-/// What of a file like /etc/passwd is read: it is the container's, and may be without an end.
+/// Maximum size in bytes of a container-controlled file, such as /etc/passwd, that the runtime
+/// reads.
 const MOST_READ: u64 = 16 << 20;
 
-/// CAP_CHOWN, CAP_DAC_OVERRIDE, CAP_DAC_READ_SEARCH, CAP_FOWNER and CAP_FSETID: rights over others' files.
+/// Capabilities that bypass file permissions: CAP_CHOWN, CAP_DAC_OVERRIDE, CAP_DAC_READ_SEARCH,
+/// CAP_FOWNER and CAP_FSETID.
 const OVER_FILES: u64 = 0b1_1111;
 
 pub(crate) struct Root {
     folder: Folder,
-    /// The host's numbers of the container's users, where it has its own.
+    /// ID mapping, if the container has a user namespace.
     users: Option<IdRange>,
-    /// What no path may do, besides leading out.
+    /// Restrictions on path resolution, in addition to confinement to the rootfs.
     refused: ResolveFlags,
     trusted: Trusted,
 }
 
-/// What [`Root::read`] reads by rights over others' files.
+/// The files for which [`Root::read`] may use capabilities that bypass file permissions.
 #[derive(Clone, Copy)]
 pub(crate) enum Trusted {
     All,
-    /// The root's own mount.
+    /// Only files on the rootfs mount itself.
     Image,
     Nothing,
 }
 
-/// What a container's root, who is this user of the host's, may not make.
+/// Error for a path that the container's root user is not permitted to create. Holds that user's
+/// host UID.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "it is missing in a folder of the host's, where the container's root is user {0} and may not make it; make it there first"
+    "the path does not exist in the host directory, and the container's root user (host UID {0}) \
+     is not permitted to create it; create it on the host first"
 )]
 pub(crate) struct NotMade(u32);
 
@@ -56,12 +62,12 @@ impl NotMade {
 }
 
 impl Root {
-    /// That of this process.
+    /// Opens the root directory of the current process.
     pub(crate) fn own() -> io::Result<Self> {
         Self::at(Path::new("/"))
     }
 
-    /// A folder of the host's that is one.
+    /// Opens a host directory as a rootfs.
     pub(crate) fn at(folder: &Path) -> io::Result<Self> {
         Folder::at(folder).map(|folder| Self {
             folder,
@@ -71,17 +77,19 @@ impl Root {
         })
     }
 
-    /// The same of a container with these users, whose root this process makes files as ([`Self::make`]).
+    /// Sets the container's ID mapping, so that [`Self::make`] creates files with the permissions
+    /// of the container's root user.
     pub(crate) fn with_users(self, users: Option<IdRange>) -> Self {
         Self { users, ..self }
     }
 
-    /// The same where paths may not do that.
+    /// Sets additional restrictions on path resolution.
     pub(crate) fn refusing(self, refused: ResolveFlags) -> Self {
         Self { refused, ..self }
     }
 
-    /// The same of a container that may have put folders of the host's anywhere else.
+    /// Limits privileged reads to `trusted`, for a container that may have mounted host directories
+    /// elsewhere.
     pub(crate) fn trusting(self, trusted: Trusted) -> Self {
         Self { trusted, ..self }
     }
@@ -90,20 +98,21 @@ impl Root {
         Ok(Self { folder: self.as_fd().try_clone_to_owned()?.into(), ..*self })
     }
 
-    /// A path to be walked with more rights than the container has, and the root for that. None where a link in a mount is on its way,
-    /// which may be another container's.
+    /// Resolves `path` for access with more privileges than the container has. Returns a root that
+    /// rejects symlinks and the resolved path. Returns `None` if the path crosses a symlink inside
+    /// a mount, which another container may have planted.
     pub(crate) fn own_way(&self, path: &Path) -> Option<(Self, PathBuf)> {
         let way = View::of(self.try_clone().ok()?.folder).own_way(path)?;
         Some((self.try_clone().ok()?.refusing(ResolveFlags::NO_SYMLINKS), way))
     }
 
-    /// One of its mounts in its place.
+    /// Returns a root for the mount `tree`, with the same ID mapping.
     pub(crate) fn of_mount(&self, tree: impl AsFd) -> io::Result<Self> {
         let path = format!("/proc/self/fd/{}", tree.as_fd().as_raw_fd());
         Ok(Self::at(Path::new(&path))?.with_users(self.users))
     }
 
-    /// Opens what a path means to the container's own processes.
+    /// Opens `path`, resolving it as a process in the container would.
     pub(crate) fn open(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
         self.folder.resolve(
             path,
@@ -112,13 +121,14 @@ impl Root {
         )
     }
 
-    /// Opens what is there itself: a link anywhere on the way is an error (ELOOP).
+    /// Opens `path` without following symlinks. A symlink in any component fails with ELOOP.
     pub(crate) fn open_plain(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
         self.folder.resolve(path, flags, ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS)
     }
 
-    /// Does what makes something in a folder. Where that or one on the way to it is not the container's but the host's, by
-    /// no more rights than the container's root has there: the image says what is made, and by its links also where.
+    /// Runs `make` to create an entry in `folder`. If the directory or an ancestor has an owner
+    /// outside the container's ID range, it is accessed with only the permissions of the
+    /// container's root user. The image controls what is created and, through symlinks, where.
     pub(crate) fn make<T>(&self, folder: &OwnedFd, make: impl FnOnce() -> T) -> io::Result<T> {
         let Some(users) = self.users else { return Ok(make()) };
         let is_own = |found: &FileStat| users.has((found.st_uid, found.st_gid));
@@ -136,7 +146,8 @@ impl Root {
                 break;
             }
             here = open(&here, "..")?;
-            // It has been moved out of the root meanwhile, and this is the end of all.
+            // The directory was moved out of the rootfs concurrently, and the walk has reached the
+            // real root.
             if place(&fstat(&here)?) == place(&found) {
                 top = place(&found);
             }
@@ -144,7 +155,8 @@ impl Root {
         if is_own(&fstat(folder)?) { Ok(make()) } else { without_rights(make) }
     }
 
-    /// Why that could not be made.
+    /// Converts a failure to create a path into an I/O error, explaining EACCES in a user
+    /// namespace.
     pub(crate) fn refusal(&self, error: Errno) -> io::Error {
         match (error, self.users) {
             (Errno::EACCES, Some(users)) => {
@@ -154,7 +166,7 @@ impl Root {
         }
     }
 
-    /// Opens a folder, made with its parents where it is missing.
+    /// Opens a directory, creating it and its parents if they are missing.
     pub(crate) fn make_folder(&self, path: &Path) -> io::Result<OwnedFd> {
         match self.open(path, OFlags::PATH | OFlags::DIRECTORY) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -174,10 +186,12 @@ impl Root {
         Ok(current)
     }
 
-    /// A plain file's text. A link leads to none in what is mounted in the root: it may be the image's, and the file
-    /// one that only the host's root may read. Nor does one count that a link has had mounted there: `mounts` are the
-    /// places that were asked for. The image may have asked for one, and have a link put another mount on top: so what is
-    /// mounted counts only where everybody may read it.
+    /// Reads a regular file into a string. `mounts` lists the requested mount destinations.
+    ///
+    /// Symlinks are not followed into mounts: the image could point one at a file that only host
+    /// root may read. Mounts that a symlink redirected onto `path` are rejected too. The image can
+    /// also request a mount and use a symlink to stack another on top, so a mounted file must be
+    /// world-readable.
     pub(crate) fn read(&self, path: &str, mounts: &[&Path]) -> io::Result<String> {
         let path = Path::new(path);
         let own = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV;
@@ -188,7 +202,7 @@ impl Root {
                 let folder = self.folder.plain(folder.strip_prefix("/").unwrap_or(folder))?;
                 match folder.stat()?.st_mode & libc::S_IXOTH {
                     0 => Err(io::ErrorKind::PermissionDenied.into()),
-                    // One could lead behind a folder that is closed.
+                    // A symlink could point into an inaccessible directory.
                     _ => folder.resolve(Path::new(name), flags, own | ResolveFlags::NO_SYMLINKS),
                 }
             }
@@ -199,11 +213,11 @@ impl Root {
             (Trusted::All, _) | (Trusted::Image, false) => open(flags),
             _ => without_rights(|| open(flags))?,
         };
-        // To open a device may do something, and the image says what is there.
+        // The image could put a device here, and opening a device can have side effects.
         if !File::from(open(OFlags::PATH)?).metadata()?.is_file() {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        // Without O_NONBLOCK a named pipe that has come there since would hold up whoever opens it.
+        // O_NONBLOCK prevents a hang if the file was replaced with a FIFO after the check.
         let file = File::from(open(OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY)?);
         let found = file.metadata()?;
         if !found.is_file() || found.len() > MOST_READ {
@@ -214,35 +228,35 @@ impl Root {
         }
         let mut text = Vec::new();
         file.take(MOST_READ).read_to_end(&mut text)?;
-        // People's names may be in any encoding.
+        // Names in these files may use any encoding.
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
 
-    /// The character device of these numbers at a path; anything else there is an error. It is not
-    /// opened to be looked at: that may have an effect, or never end.
+    /// Verifies that `path` is the character device with the given major and minor numbers. Uses
+    /// O_PATH, because opening an unknown file could block or have side effects.
     pub(crate) fn find_device(&self, path: &str, number: (u64, u64)) -> io::Result<OwnedFd> {
         let found = self.open_plain(Path::new(path), OFlags::PATH);
         found.and_then(|found| check_device(found, number)).map_err(wrong_device(path))
     }
 
-    /// Opens that device for reading and writing.
+    /// Verifies the character device at `path` and opens it for reading and writing.
     pub(crate) fn open_device(&self, path: &str, number: (u64, u64)) -> io::Result<OwnedFd> {
         self.find_device(path, number)?;
         let opened = self.open_plain(Path::new(path), OFlags::RDWR | OFlags::NOCTTY);
         opened.and_then(|opened| check_device(opened, number)).map_err(wrong_device(path))
     }
 
-    /// The kernel's own files below /proc.
+    /// Opens the container's /proc and verifies that it is a procfs mount.
     pub(crate) fn procfs(&self) -> io::Result<Procfs> {
         let found = self.folder.plain(Path::new("proc"))?;
         match is_procfs(found.as_fd())? {
             true => Ok(Procfs(found)),
-            false => Err(io::Error::other("the container's /proc is not the kernel's")),
+            false => Err(io::Error::other("the container's /proc is not a procfs mount")),
         }
     }
 }
 
-/// Does it without rights over others' files.
+/// Runs `work` without the capabilities that bypass file permissions.
 fn without_rights<T>(work: impl FnOnce() -> T) -> io::Result<T> {
     let permitted = sys::permitted_capabilities()?;
     sys::set_capabilities(permitted & !OVER_FILES, permitted, 0)?;
@@ -257,11 +271,11 @@ impl AsFd for Root {
     }
 }
 
-/// /dev/null of every Linux.
+/// Major and minor device numbers of /dev/null.
 pub(crate) const NULL: (u64, u64) = (1, 3);
 
 fn wrong_device(path: &str) -> impl FnOnce(io::Error) -> io::Error {
-    move |error| io::Error::other(format!("the container's {path}: {error}"))
+    move |error| io::Error::other(format!("cannot open {path} in the container: {error}"))
 }
 
 fn check_device(found: OwnedFd, (major, minor): (u64, u64)) -> io::Result<OwnedFd> {
@@ -269,12 +283,12 @@ fn check_device(found: OwnedFd, (major, minor): (u64, u64)) -> io::Result<OwnedF
     let is_character = about.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFCHR.bits();
     match is_character && about.st_rdev == makedev(major, minor) {
         true => Ok(found),
-        false => Err(io::Error::other("it is something else")),
+        false => Err(io::Error::other("not the expected character device")),
     }
 }
 
-/// A container's procfs. Whatever is mounted on a file in there is an error, so that what is written
-/// reaches the kernel and nothing else.
+/// A container's procfs. Lookups fail if they cross a mount point, so writes cannot be redirected
+/// to another file.
 pub(crate) struct Procfs(Folder);
 
 pub(crate) fn is_procfs(opened: BorrowedFd<'_>) -> io::Result<bool> {
@@ -282,12 +296,12 @@ pub(crate) fn is_procfs(opened: BorrowedFd<'_>) -> io::Result<bool> {
 }
 
 impl Procfs {
-    /// `self/…` is of this process.
+    /// Writes `text` to a file relative to /proc. `self/` refers to the current process.
     pub(crate) fn write(&self, file: &str, text: &str) -> io::Result<()> {
         self.open(file)?.write_all(text.as_bytes())
     }
 
-    /// Opens a file to write to.
+    /// Opens a file relative to /proc for writing.
     pub(crate) fn open(&self, file: &str) -> io::Result<File> {
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_XDEV | ResolveFlags::NO_MAGICLINKS;
         self.0.resolve(Path::new(file), OFlags::WRONLY, resolve).map(File::from)

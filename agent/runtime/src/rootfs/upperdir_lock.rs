@@ -1,10 +1,9 @@
-//! Who has a container's writable layer mounted. An overlay takes it for its own: mounted a second time, or
-//! changed from elsewhere, files are lost or can't be changed any more ("Changes to underlying
-//! filesystems", overlayfs.rst).
+//! Prevents a container's writable layer from being mounted twice, which can lose or corrupt files
+//! (overlayfs.rst, "Changes to underlying filesystems").
 //!
-//! Whoever has it mounted, or has that mount in view, holds a shared lock of its folder for as long
-//! (flock(2)). Who is to mount it makes sure by an exclusive one that nobody has. Locks are the folder's and
-//! not its path's: they hold when the next attempt takes it over.
+//! Every user of the mount holds a shared flock(2) on the upper directory. Before mounting, a
+//! process takes an exclusive lock to verify that there are no users. Locks follow the inode, so
+//! they survive the rename when the next task attempt reuses the layer.
 
 use std::io;
 use std::path::Path;
@@ -17,30 +16,31 @@ use shoal_files::Folder;
 
 use crate::init_config::Rootfs;
 
-/// Between two looks at a layer that somebody has mounted.
+/// Interval for polling a locked layer.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// The layer is mounted until this is dropped, in this process and in those that it has forked.
+/// A guard that marks the layer as mounted until this process and its forked children have dropped
+/// it.
 #[derive(Debug)]
 pub(crate) struct Mounted {
     _lock: Folder,
 }
 
-/// The folder that a container writes to.
+/// Returns the container's upper directory.
 pub(crate) fn of(rootfs: &Rootfs) -> &Path {
     let Rootfs::Overlay { upper, .. } = rootfs;
     upper
 }
 
-/// Before it is mounted: waits until nobody has it.
+/// Waits until the layer is unused and then locks it for mounting.
 ///
 /// # Errors
-/// [`io::ErrorKind::TimedOut`] when that takes too long.
+///
+/// Returns [`io::ErrorKind::TimedOut`] if it is still in use after `patience`.
 pub(crate) fn claim(layer: &Path, patience: Duration) -> io::Result<Mounted> {
     let folder = Folder::at(layer)?;
     let deadline = Instant::now() + patience;
-    // A lock that changes its kind is let go of for a moment: another may have come in between, and
-    // then all begins anew.
+    // Downgrading a flock is not atomic, so retry if another process gets in between.
     while !take(&folder, FlockOperation::NonBlockingLockExclusive)?
         || !take(&folder, FlockOperation::NonBlockingLockShared)?
     {
@@ -52,15 +52,16 @@ pub(crate) fn claim(layer: &Path, patience: Duration) -> io::Result<Mounted> {
     Ok(Mounted { _lock: folder })
 }
 
-/// For who is to see what another has mounted. Whether that is still there is to be asked afterwards.
+/// Takes a shared lock in order to use an existing mount. The caller must then check that the mount
+/// still exists.
 pub(crate) fn share(layer: &Path) -> io::Result<Mounted> {
     let folder = Folder::at(layer)?;
-    // Exclusive ones are held for no time.
+    // Blocking is fine, because exclusive locks are held only briefly.
     flock(&folder, FlockOperation::LockShared)?;
     Ok(Mounted { _lock: folder })
 }
 
-/// Whether nobody has it mounted.
+/// Returns whether the layer is not mounted.
 pub(crate) fn is_free(layer: &Path) -> io::Result<bool> {
     take(&Folder::at(layer)?, FlockOperation::NonBlockingLockExclusive)
 }
@@ -80,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_layer_is_mounted_once_and_again_when_nobody_has_it_in_view() {
+    fn layer_can_be_claimed_only_when_unused() {
         let layer = tempfile::tempdir().unwrap();
         let layer = layer.path();
         let claim_now = || claim(layer, Duration::ZERO);
@@ -89,7 +90,7 @@ mod tests {
         let refused = claim_now().unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::TimedOut);
         drop(mounted);
-        assert!(!is_free(layer).unwrap() && claim_now().is_err(), "it is still in view");
+        assert!(!is_free(layer).unwrap() && claim_now().is_err(), "the shared lock is still held");
         drop(seen);
         assert!(is_free(layer).unwrap());
         let holders = AtomicUsize::new(0);
@@ -97,7 +98,7 @@ mod tests {
             for _ in 0..8 {
                 scope.spawn(|| {
                     let mounted = claim(layer, Duration::from_secs(20)).unwrap();
-                    assert_eq!(holders.fetch_add(1, Ordering::SeqCst), 0, "two at once");
+                    assert_eq!(holders.fetch_add(1, Ordering::SeqCst), 0, "two threads hold the claim");
                     thread::yield_now();
                     holders.fetch_sub(1, Ordering::SeqCst);
                     drop(mounted);

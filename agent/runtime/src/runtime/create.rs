@@ -1,4 +1,4 @@
-//! From a request to a container of which only the word to start is missing.
+//! Container creation: turns a request into a container that is ready to start.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -23,18 +23,19 @@ use crate::security::apparmor;
 use crate::security::seccomp::{self, Program};
 use crate::sys;
 
-/// For a container that is just starting, whose processes another is to be among.
+/// Time to wait for another container to start before joining its PID namespace.
 const START_PATIENCE: Duration = Duration::from_secs(5);
 
 impl Runtime {
-    /// Sets a container up to the point where only the word to start is missing. Its network
-    /// namespace is there and empty.
+    /// Creates a container without starting its command. Its network namespace exists on return but
+    /// is not configured.
     ///
     /// # Errors
-    /// Whatever fails; nothing of the container remains then.
+    ///
+    /// Returns an error if any setup step fails. The partially created container is removed.
     pub fn create(&self, id: &str, request: CreateRequest) -> Result<Created, RuntimeError> {
         if !is_plain(id) {
-            return Err(RuntimeError::Invalid(format!("{id:?} can't be a container's id")));
+            return Err(RuntimeError::Invalid(format!("invalid container ID {id:?}")));
         }
         crate::protect_emulators();
         let dir = self.dir(id);
@@ -48,7 +49,7 @@ impl Runtime {
         if created.is_err()
             && let Err(error) = self.remove_traces(id)
         {
-            tracing::warn!(container.id = id, %error, "left over from a failed create");
+            tracing::warn!(container.id = id, %error, "cannot clean up after failed container creation");
         }
         created
     }
@@ -75,7 +76,7 @@ impl Runtime {
         let plan = self.plan(request)?;
         let path = Plan::path(dir);
         let text = serde_json::to_vec(&plan)
-            .map_err(|error| RuntimeError::Invalid(format!("the container's plan: {error}")))?;
+            .map_err(|error| RuntimeError::Invalid(format!("cannot serialize container configuration: {error}")))?;
         fs::write(&path, text).map_err(RuntimeError::io("write", &path))?;
         self.make_way(&settings.layer)?;
         let pid = self.shared.spawner.run(&settings, &joined)?;
@@ -112,7 +113,8 @@ impl Runtime {
         }
     }
 
-    /// Both may have been started at the same time.
+    /// Waits for container `id` to start, since a container that joins it may be started
+    /// concurrently.
     fn wait_for_start(&self, id: &str) -> Result<(), RuntimeError> {
         let deadline = Instant::now() + START_PATIENCE;
         while matches!(self.state_of_other(id)?, ContainerState::Created { .. })
@@ -123,7 +125,8 @@ impl Runtime {
         Ok(())
     }
 
-    /// Of a container that has stopped the runtime knows nothing any more, but whoever names it does.
+    /// Returns the state of a container to be joined. The runtime keeps no record of stopped
+    /// containers, so an unknown ID is reported as not running.
     fn state_of_other(&self, id: &str) -> Result<ContainerState, RuntimeError> {
         self.state(id).map_err(|error| match error {
             RuntimeError::Missing(id) => RuntimeError::State { id, state: "not running" },
@@ -131,7 +134,7 @@ impl Runtime {
         })
     }
 
-    /// Opens the namespaces of other containers that a new one shares.
+    /// Opens the namespaces of other containers that the new container joins.
     fn joined(&self, request: &CreateRequest) -> Result<Joined, RuntimeError> {
         let Namespaces { network, pid, ipc, uts, cgroup, user } = &request.namespaces;
         if let Namespace::Of(other) = pid {
@@ -159,15 +162,17 @@ impl Runtime {
         })
     }
 
-    /// The mount namespace of a container whose /proc or /dev/shm is to be looked for with all rights. Not one that somebody with
-    /// fewer can arrange.
+    /// Opens the mount namespace of a container whose /proc or /dev/shm will be shared. Those paths
+    /// are resolved with full privileges, so a namespace that a less privileged process can modify
+    /// is rejected.
     fn mounts_to_share(&self, id: &str) -> Result<fs::File, RuntimeError> {
         let mounts = self.namespace(id, "mnt")?.0;
         let plan = Plan::read(&self.dir(id))?;
         let may_mount =
             CapabilitySet::from_bits_retain(plan.capabilities).contains(CapabilitySet::SYS_ADMIN);
         let is_as_given = || {
-            // Users that it was given are a child of the host's.
+            // A user namespace created by the runtime is a direct child of the host's user
+            // namespace.
             Ok(sys::is_of_own_users(&mounts)?
                 || plan.ids.is_some()
                     && !may_mount
@@ -176,24 +181,27 @@ impl Runtime {
         match is_as_given() {
             Ok(true) => Ok(mounts),
             Ok(false) => Err(RuntimeError::Invalid(
-                "the container that it joins may mount in a user namespace, and could show it any files as /proc or /dev/shm"
+                "cannot join a container that can mount in a user namespace: it could substitute \
+                 arbitrary files for /proc or /dev/shm"
                     .to_owned(),
             )),
-            Err(source) => Err(RuntimeError::System { what: "find out whose mounts are", source }),
+            Err(source) => Err(RuntimeError::System { what: "determine the owner of the mount namespace", source }),
         }
     }
 
-    /// The network namespace of a container, which must run.
+    /// Opens the network namespace of a container.
     ///
     /// # Errors
-    /// It does not run.
+    ///
+    /// Returns an error if the container is not running.
     pub fn network_namespace(&self, id: &str) -> Result<NamespaceFile, RuntimeError> {
         self.namespace(id, "net")
     }
 
     fn namespace(&self, id: &str, kind: &str) -> Result<NamespaceFile, RuntimeError> {
         let init = || match self.state_of_other(id)? {
-            // Its first process still has all of the host's rights, for whoever sees it and may trace it.
+            // Until it starts, init has full host privileges, which a process in its PID namespace
+            // could gain through ptrace.
             ContainerState::Created { pid } if kind != "pid" => Ok((pid, true)),
             ContainerState::Running { pid, .. } => Ok((pid, false)),
             ContainerState::Created { .. } | ContainerState::Exited(_) | ContainerState::Dead => {
@@ -203,10 +211,10 @@ impl Runtime {
         let (pid, is_being_made) = init()?;
         let path = PathBuf::from(format!("/proc/{pid}/ns/{kind}"));
         let opened = sys::namespace_of(pid, kind).map_err(RuntimeError::io("open", &path));
-        // Still the same: what was opened is its.
+        // Check the state again to guard against PID reuse.
         match init()? == (pid, is_being_made) {
             true => opened.map(NamespaceFile),
-            false => Err(RuntimeError::State { id: id.to_owned(), state: "just starting" }),
+            false => Err(RuntimeError::State { id: id.to_owned(), state: "still starting" }),
         }
     }
 
@@ -256,41 +264,47 @@ impl Runtime {
     }
 }
 
-/// The other container's init may be this program, with what the host preloads mapped (`/etc/ld.so.preload`); /proc/PID/map_files opens those for
-/// writing to who may checkpoint (CVE-2019-5736). Who may also trace, or administer, has the host anyway.
+/// Rejects CHECKPOINT_RESTORE for a container that joins another container's PID namespace.
+///
+/// The other container's init may be this binary, with host libraries mapped
+/// (`/etc/ld.so.preload`). The capability allows opening them for writing through
+/// /proc/PID/map_files (CVE-2019-5736). Containers with SYS_PTRACE or SYS_ADMIN are exempt because
+/// they can already take over the host.
 fn check_visitor(capabilities: u64) -> Result<(), RuntimeError> {
     let rights = CapabilitySet::from_bits_retain(capabilities);
     let has_host = rights.intersects(CapabilitySet::SYS_ADMIN | CapabilitySet::SYS_PTRACE);
     match rights.contains(CapabilitySet::CHECKPOINT_RESTORE) && !has_host {
         true => Err(RuntimeError::Invalid(
-            "CHECKPOINT_RESTORE among another container's processes would open the host's libraries; leave one of both out"
+            "cannot combine CHECKPOINT_RESTORE with another container's PID namespace: it would \
+             allow writing to host libraries; drop the capability or use a private PID namespace"
                 .to_owned(),
         )),
         false => Ok(()),
     }
 }
 
-/// A network that a user namespace owns is theirs outside who have the number of its maker (user_namespaces(7)), and a
-/// container's root can take any.
+/// Rejects joining a network namespace owned by another user namespace, unless the container has
+/// NET_ADMIN. An outside process with the UID of the namespace's creator has all capabilities in it
+/// (user_namespaces(7)), and a container's root user can switch to any UID.
 fn check_owner_of_network(network: &fs::File, capabilities: u64) -> Result<(), RuntimeError> {
-    let what = "find out whose a network is";
+    let what = "determine the owner of the network namespace";
     let is_hosts = sys::is_of_own_users(network);
     let is_hosts = is_hosts.map_err(|source| RuntimeError::System { what, source })?;
     match is_hosts || CapabilitySet::from_bits_retain(capabilities).contains(CapabilitySet::NET_ADMIN) {
         true => Ok(()),
         false => Err(RuntimeError::Invalid(
-            "the network that it joins is of a container with users of its own, so it would have all rights over that network; \
-             add --userns remapped"
+            "cannot join the network of a container in a user namespace: this container would \
+             gain full privileges over that network; add --userns remapped"
                 .to_owned(),
         )),
     }
 }
 
-/// It names a group below the hierarchies' roots, and nothing else.
+/// Checks that `parent` names a cgroup below the hierarchy root, without path traversal.
 fn check_parent(parent: &str) -> Result<(), RuntimeError> {
     let mut parts = parent.trim_matches('/').split('/');
     match parts.all(is_plain) {
         true => Ok(()),
-        false => Err(RuntimeError::Invalid(format!("{parent:?} is no control group"))),
+        false => Err(RuntimeError::Invalid(format!("invalid cgroup parent {parent:?}"))),
     }
 }

@@ -1,4 +1,4 @@
-//! What a container's shim is asked for: further processes, their streams, a word.
+//! Client for shim requests: exec, attach and control messages.
 
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -14,11 +14,13 @@ use crate::shim_spawner::PATIENCE;
 use crate::sys::{self, Process};
 
 impl Runtime {
-    /// Attaches to its standard streams; `with_input` to bring standard input as well. Output
-    /// from before is in the log. A reader that holds the output up for ten seconds is cut off.
+    /// Attaches to the container's stdout and stderr, and to stdin if `with_input` is set. Earlier
+    /// output is available only in the log. A reader that blocks output for ten seconds is
+    /// disconnected.
     ///
     /// # Errors
-    /// The container is not there or has ended.
+    ///
+    /// Returns an error if the container does not exist or has exited.
     pub async fn attach(
         &self,
         id: &str,
@@ -27,10 +29,12 @@ impl Runtime {
         self.open_console(id, [with_input, false]).await
     }
 
-    /// The same for whom the output is meant, as in a pipe: the container waits for him, and he gets all of it.
+    /// Attaches to the container's stdio with backpressure. Unlike [`Self::attach`], a slow reader
+    /// is not disconnected: the container's writes block until the reader catches up.
     ///
     /// # Errors
-    /// As [`Self::attach`].
+    ///
+    /// Returns an error if the container does not exist or has exited.
     pub async fn attach_awaited(
         &self,
         id: &str,
@@ -53,19 +57,21 @@ impl Runtime {
             .map_err(|source| RuntimeError::Shim { id: id.to_owned(), source })
     }
 
-    /// Runs a further process in the container and attaches to it. It hangs up when both streams are
-    /// dropped without [`ConsoleInput::Detach`](crate::ConsoleInput::Detach). Detached, it runs on by
-    /// itself, and the streams end at once.
+    /// Starts a process in the container and attaches to it. Dropping both streams without sending
+    /// [`ConsoleInput::Detach`](crate::ConsoleInput::Detach) hangs up the process. A detached
+    /// process keeps running, and the streams close immediately.
     ///
     /// # Errors
-    /// [`RuntimeError::Exec`] when the command can't be executed; the container does not run.
+    ///
+    /// Returns [`RuntimeError::Exec`] if the command cannot be executed, or another error if the
+    /// container is not running.
     pub async fn exec_attached(
         &self,
         id: &str,
         request: ExecRequest,
     ) -> Result<(ExecProcess, ConsoleReader, ConsoleWriter), RuntimeError> {
         let payload = serde_json::to_vec(&request)
-            .map_err(|error| RuntimeError::Invalid(format!("exec request: {error}")))?;
+            .map_err(|error| RuntimeError::Invalid(format!("cannot serialize exec request: {error}")))?;
         let this = self.clone();
         let name = id.to_owned();
         let opened = blocking(move || {
@@ -81,11 +87,11 @@ impl Runtime {
         let (connection, pid, handle) = opened.await?;
         let (reader, writer) = console::split(connection)
             .map_err(|source| RuntimeError::Shim { id: id.to_owned(), source })?;
-        let pid = pid.parse().map_err(|_| RuntimeError::Setup(format!("exec of process {pid}")))?;
+        let pid = pid.parse().map_err(|_| RuntimeError::Setup(format!("shim returned an invalid exec PID: {pid}")))?;
         Ok((ExecProcess::new(Process::handed_over(pid, handle)), reader, writer))
     }
 
-    /// A connection that carries a stream after its answer.
+    /// Sends a request and returns the connection, ready for streaming, with the response payload.
     fn open_stream(
         &self,
         id: &str,
@@ -110,18 +116,19 @@ impl Runtime {
         }
     }
 
-    /// Runs a further process in the container, with the container's own rights, and waits for it.
+    /// Runs a process in the container with the container's privileges and waits for it to exit.
     ///
     /// # Errors
-    /// The container does not run, or the process can't be made.
+    ///
+    /// Returns an error if the container is not running or the process cannot be created.
     pub fn exec(&self, id: &str, request: &ExecRequest) -> Result<ExecResult, RuntimeError> {
         let payload = serde_json::to_vec(request)
-            .map_err(|error| RuntimeError::Invalid(format!("exec request: {error}")))?;
+            .map_err(|error| RuntimeError::Invalid(format!("cannot serialize exec request: {error}")))?;
         let limit = Duration::from_millis(request.timeout_ms);
         let patience = (!limit.is_zero()).then(|| limit.saturating_add(PATIENCE));
         match self.request_within(id, Request::Exec, &payload, patience)? {
             (shim_protocol::OK, text) => serde_json::from_str(&text)
-                .map_err(|error| RuntimeError::Setup(format!("the exec's answer: {error}"))),
+                .map_err(|error| RuntimeError::Setup(format!("invalid exec response from shim: {error}"))),
             (_, message) => Err(RuntimeError::Setup(message)),
         }
     }
@@ -135,7 +142,8 @@ impl Runtime {
         self.request_within(id, request, payload, Some(PATIENCE))
     }
 
-    /// The same for an answer that may take as long as is said; none: for ever.
+    /// Sends a request to the shim and waits up to `patience` for the response, or indefinitely if
+    /// it is `None`.
     pub(super) fn request_within(
         &self,
         id: &str,
@@ -161,5 +169,5 @@ pub(super) async fn blocking<T: Send + 'static>(
 ) -> Result<T, RuntimeError> {
     tokio::task::spawn_blocking(work)
         .await
-        .unwrap_or_else(|error| Err(RuntimeError::Setup(format!("the work ended early: {error}"))))
+        .unwrap_or_else(|error| Err(RuntimeError::Setup(format!("blocking task failed: {error}"))))
 }

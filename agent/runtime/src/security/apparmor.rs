@@ -1,4 +1,4 @@
-//! Confinement by AppArmor: a profile of the agent's own for containers that ask for nothing else.
+//! Loads the default AppArmor profile, which confines containers that do not specify one.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -10,12 +10,12 @@ use crate::request::AppArmor;
 
 const NAME: &str = "shoal-default";
 const PROFILE: &str = include_str!("apparmor/profile");
-/// Compiles profiles and loads them; the kernel takes no others. It comes with every distribution
-/// that turns AppArmor on.
+/// Locations of the tool that compiles and loads profiles. The kernel accepts only compiled
+/// profiles, and every distribution that enables AppArmor ships the tool.
 const PARSERS: [&str; 2] = ["/usr/sbin/apparmor_parser", "/sbin/apparmor_parser"];
 const LOADED: &str = "/sys/kernel/security/apparmor/profiles";
 
-/// The name of the profile to confine a container by; empty: none.
+/// Returns the name of the profile for a container, or an empty string if it is unconfined.
 pub(crate) fn profile(wanted: AppArmor) -> String {
     match wanted {
         AppArmor::Default if is_default_loaded() => NAME.to_owned(),
@@ -24,9 +24,9 @@ pub(crate) fn profile(wanted: AppArmor) -> String {
     }
 }
 
-/// Loads the default profile, once for each agent, so that one of an older agent's is replaced. It
-/// takes tens of milliseconds, so [`crate::Runtime::open`] begins it, and the first container waits
-/// for the rest.
+/// Loads the default profile once per agent run, replacing any older version, and returns whether
+/// it is available. Loading takes tens of milliseconds, so [`crate::Runtime::open`] starts it
+/// early.
 pub(crate) fn is_default_loaded() -> bool {
     static DONE: OnceLock<bool> = OnceLock::new();
     *DONE.get_or_init(|| {
@@ -38,8 +38,8 @@ pub(crate) fn is_default_loaded() -> bool {
             Err(error) => {
                 let there = fs::read_to_string(LOADED).unwrap_or_default();
                 let there = there.lines().any(|line| line.split(' ').next() == Some(NAME));
-                let instead = if there { "an earlier agent's confines" } else { "none confines" };
-                tracing::warn!(%error, "AppArmor's profile can't be loaded; {instead} containers");
+                let instead = if there { "the previously loaded profile confines" } else { "no profile confines" };
+                tracing::warn!(%error, "cannot load the default AppArmor profile; {instead} containers");
                 there
             }
         }
@@ -52,19 +52,19 @@ pub(crate) fn is_enabled() -> bool {
 
 fn load() -> io::Result<()> {
     let parser = PARSERS.into_iter().find(|path| Path::new(path).exists()).ok_or_else(|| {
-        io::Error::other("there is no apparmor_parser; install the package apparmor")
+        io::Error::other("apparmor_parser not found; install the apparmor package")
     })?;
-    // "shoal-agent (enforce)", or "unconfined"
+    // The label looks like "shoal-agent (enforce)" or "unconfined".
     let own = fs::read_to_string("/proc/self/attr/current").unwrap_or_default();
     let own = own.trim_end_matches(['\n', '\0']);
     let own = own.rsplit_once(" (").map_or(own, |(label, _mode)| label);
     let own = if own.is_empty() { "unconfined" } else { own };
-    // Replace, and leave no cache: it may be read-only.
+    // Skip the cache, whose directory may be read-only.
     let mut command = Command::new(parser);
     command.args(["--replace", "--skip-cache"]).stdin(Stdio::piped());
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
     if let Some(mut input) = child.stdin.take() {
-        // If it reads no further, it says why.
+        // If the parser stops reading, its stderr explains why.
         let _ = input.write_all(text(own).as_bytes());
     }
     let output = child.wait_with_output()?;
@@ -74,8 +74,8 @@ fn load() -> io::Result<()> {
     }
 }
 
-/// The profile for an agent with that label. What 3.0 says holds with later versions too: in their
-/// own words `network` would leave Unix sockets out.
+/// Renders the profile for an agent with the given label. Pins ABI 3.0, because in later ABIs
+/// `network` excludes Unix sockets.
 fn text(agent: &str) -> String {
     let abi = "abi/3.0";
     let known = Path::new("/etc/apparmor.d").join(abi).exists();
@@ -87,8 +87,7 @@ fn text(agent: &str) -> String {
 mod tests {
     use super::*;
 
-    /// With the parser of the machine that tests, where there is one; the kernel need not have
-    /// AppArmor.
+    /// Uses the host's parser if it is installed. The kernel does not need AppArmor.
     #[test]
     fn the_profile_can_be_compiled() {
         let Some(parser) = PARSERS.into_iter().find(|path| Path::new(path).exists()) else {

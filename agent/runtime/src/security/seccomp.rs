@@ -1,5 +1,5 @@
-//! System-call filters: profiles in Docker's JSON form, compiled to BPF here, once, and loaded
-//! by each container's init with one system call.
+//! Seccomp filters. Profiles in Docker's JSON format are compiled to BPF once, and each container's
+//! init loads the result with a single system call.
 
 mod abi;
 mod arg_width;
@@ -17,44 +17,45 @@ use serde::{Deserialize, Serialize};
 use crate::error::RuntimeError;
 use crate::sys::{self, Filter};
 
-/// What programs need, and nothing that reaches past the container: the same calls under the same
-/// conditions as in Docker's default profile (github.com/moby/profiles, seccomp, of 2026-05-06).
+/// The default profile. It allows the same system calls under the same conditions as Docker's
+/// default profile (github.com/moby/profiles, seccomp, as of 2026-05-06).
 const DEFAULT: &str = include_str!("seccomp/default.json");
 
-/// A compiled filter: four fields an instruction, and flags of seccomp(2).
+/// A compiled filter: BPF instructions as `(code, jt, jf, k)` tuples, and the seccomp(2) flags.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Program {
     code: Vec<(u16, u8, u8, u32)>,
     flags: u32,
 }
 
-/// Why a profile can't be had.
+/// An error from parsing or compiling a seccomp profile.
 #[derive(Debug, thiserror::Error)]
 enum ProfileError {
     #[error(transparent)]
     Json(#[from] serde_json::Error),
-    #[error("it has system calls but no defaultAction")]
+    #[error("defaultAction is required when syscalls is set")]
     NoDefault,
-    #[error("it has both architectures and archMap; leave one out")]
+    #[error("cannot set both architectures and archMap; remove one")]
     BothArchitectures,
-    #[error("the rule for {0} has both name and names; leave name out")]
+    #[error("the rule for {0} has both name and names; remove name")]
     BothNames(String),
-    #[error("{0:?} is no architecture; they are named as SCMP_ARCH_X86_64")]
+    #[error("unknown architecture {0:?}: expected a name such as SCMP_ARCH_X86_64")]
     Architecture(String),
-    #[error("{0:?} is no kernel version; write it as \"4.8\"")]
+    #[error("invalid kernel version {0:?}: expected a version such as \"4.8\"")]
     Kernel(String),
-    #[error("system calls have no argument {0}; they are counted from 0 to 5")]
+    #[error("invalid argument index {0}: expected 0 to 5")]
     Argument(u32),
-    #[error("SCMP_ACT_NOTIFY asks another program for its decision, which is not supported")]
+    #[error("SCMP_ACT_NOTIFY is not supported")]
     Notify,
-    #[error("{0:?} is no flag that can be set; there are SECCOMP_FILTER_FLAG_LOG and _SPEC_ALLOW")]
+    #[error("unsupported flag {0:?}; valid values: SECCOMP_FILTER_FLAG_LOG, \
+         SECCOMP_FILTER_FLAG_SPEC_ALLOW")]
     Flag(String),
-    #[error("it takes {length} instructions, and the kernel {most} at the most")]
+    #[error("the filter needs {length} instructions, but the kernel limit is {most}")]
     Length { length: usize, most: usize },
 }
 
 impl Program {
-    /// Puts the filter in force for this process, for good.
+    /// Installs the filter in the current process. This cannot be undone.
     pub(crate) fn load(&self) -> std::io::Result<()> {
         let filters: Vec<Filter> =
             self.code.iter().map(|&(code, jt, jf, k)| Filter { code, jt, jf, k }).collect();
@@ -62,8 +63,8 @@ impl Program {
     }
 }
 
-/// The default profile for a container with those capabilities (`CAP_…`): some rules hold only
-/// with or without one.
+/// Compiles the default profile for a container. Some rules depend on the container's
+/// `capabilities`.
 pub(crate) fn default_program(capabilities: u64) -> Result<Option<Program>, RuntimeError> {
     let mut program = program(DEFAULT, capabilities)?;
     if let Some(program) = &mut program {
@@ -74,10 +75,11 @@ pub(crate) fn default_program(capabilities: u64) -> Result<Option<Program>, Runt
     Ok(program)
 }
 
-/// The same of a profile in Docker's JSON form. None when it is empty, which means no filter.
+/// Compiles a profile in Docker's JSON format. Returns `None` for an empty profile, which disables
+/// filtering.
 pub(crate) fn program(text: &str, capabilities: u64) -> Result<Option<Program>, RuntimeError> {
     let host = Host { native: Abi::NATIVE, kernel: kernel(), capabilities };
-    read(text, &host).map_err(|error| RuntimeError::Invalid(format!("seccomp profile: {error}")))
+    read(text, &host).map_err(|error| RuntimeError::Invalid(format!("invalid seccomp profile: {error}")))
 }
 
 fn read(text: &str, host: &Host) -> Result<Option<Program>, ProfileError> {
@@ -93,10 +95,11 @@ fn read(text: &str, host: &Host) -> Result<Option<Program>, ProfileError> {
 fn flags(names: Option<&[String]>) -> Result<u32, ProfileError> {
     const LOG: u32 = 1 << 1;
     const SPEC_ALLOW: u32 = 1 << 2;
-    // As with runc: without it, older kernels slow every filtered program down (Spectre v4).
+    // Default to SPEC_ALLOW as runc does. Otherwise older kernels slow down filtered processes with
+    // Spectre v4 mitigations.
     let Some(names) = names else { return Ok(SPEC_ALLOW) };
     let flag = |name: &String| match name.as_str() {
-        // For the threads of one that has several; init has one.
+        // TSYNC is unnecessary because init is single-threaded.
         "SECCOMP_FILTER_FLAG_TSYNC" => Ok(0),
         "SECCOMP_FILTER_FLAG_LOG" => Ok(LOG),
         "SECCOMP_FILTER_FLAG_SPEC_ALLOW" => Ok(SPEC_ALLOW),
@@ -105,7 +108,7 @@ fn flags(names: Option<&[String]>) -> Result<u32, ProfileError> {
     names.iter().try_fold(0, |flags, name| Ok(flags | flag(name)?))
 }
 
-/// The kernel's first two numbers.
+/// Returns the major and minor version of the running kernel.
 fn kernel() -> (u32, u32) {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(|part| part.parse().ok());

@@ -1,4 +1,5 @@
-//! One who is attached to a container or an exec: frames out, with a bounded queue; frames in.
+//! A client attached to a container or exec. Decodes its input frames and buffers output frames in
+//! a bounded queue.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -10,14 +11,14 @@ use nix::sys::socket::sockopt::SndBufForce;
 
 use crate::shim_protocol::{self, stream};
 
-/// Output that waits for a client. With more, the container's output is held back until the
-/// client has read on.
+/// Maximum bytes of queued output. Beyond this, the container's output is not read until the client
+/// catches up.
 const QUEUE: usize = 256 << 10;
-/// A client that has read nothing for so long while output waited for it is cut off: a reader
-/// that hangs holds a container up for this long at the most.
+/// A client that reads none of its pending output for this long is disconnected. This bounds how
+/// long it can block the container.
 const STALLED: Duration = Duration::from_secs(10);
 
-/// What a client has sent.
+/// A message from an attached client.
 pub(super) enum Message {
     Input(Vec<u8>),
     CloseInput,
@@ -30,11 +31,11 @@ pub(super) struct Client {
     /// Bytes of `queue` that have been sent.
     sent: usize,
     queue: Vec<u8>,
-    /// The beginning of a frame whose end has not come yet.
+    /// Bytes of an incomplete incoming frame.
     partial: Vec<u8>,
-    /// It brings standard input.
+    /// Whether the client supplies stdin.
     pub(super) brings_input: bool,
-    /// The output is for it: it is waited for, however slowly it reads.
+    /// Whether the client must receive all output. It is never disconnected for being slow.
     pub(super) is_awaited: bool,
     waits_since: Option<Instant>,
     gone: bool,
@@ -67,12 +68,12 @@ impl Client {
         self.sent < self.queue.len()
     }
 
-    /// Too far behind for more.
+    /// Returns whether the output queue is full.
     pub(super) fn is_full(&self) -> bool {
         self.queue.len() - self.sent >= QUEUE
     }
 
-    /// How long it may still hold the output back.
+    /// Returns the time left before the client counts as stalled.
     pub(super) fn patience(&self, now: Instant) -> Duration {
         let waited = self.waits_since.map_or(Duration::ZERO, |since| now - since);
         STALLED.saturating_sub(waited)
@@ -85,7 +86,7 @@ impl Client {
         }
     }
 
-    /// Sends what it takes now.
+    /// Writes as much queued output as the socket accepts without blocking.
     pub(super) fn flush(&mut self) {
         while self.has_output() && !self.gone {
             match self.connection.write(&self.queue[self.sent..]) {
@@ -105,28 +106,29 @@ impl Client {
                 self.sent = 0;
             }
         } else {
-            // Memory goes back when nothing waits: a shim is to stay small.
+            // Free the empty queue to keep the shim's memory use low.
             self.queue = Vec::new();
             self.sent = 0;
             self.waits_since = None;
         }
     }
 
-    /// Has the kernel hold so many bytes more for it, which it can read when the shim has gone.
+    /// Enlarges the socket's send buffer so that the client can read `bytes` more after the shim
+    /// exits.
     pub(super) fn make_room(&mut self, bytes: usize) {
-        // Without that it is waited for.
+        // On failure, the shim waits for the client instead.
         let _ = setsockopt(&self.connection, SndBufForce, &(2 * (QUEUE + bytes)));
         self.flush();
     }
 
-    /// Cuts it off when it has hung for too long.
+    /// Disconnects the client if it has been stalled for too long.
     pub(super) fn check(&mut self, now: Instant) {
         if !self.is_awaited && self.waits_since.is_some() && self.patience(now).is_zero() {
             self.gone = true;
         }
     }
 
-    /// What it has sent since the last look.
+    /// Reads available input and returns the complete messages.
     pub(super) fn read(&mut self) -> Vec<Message> {
         let mut buffer = [0u8; 16 << 10];
         match self.connection.read(&mut buffer) {

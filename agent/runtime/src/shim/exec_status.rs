@@ -1,5 +1,7 @@
-//! What a new process says of its exec: nothing when that went well. From its birth in a container until then the
-//! container's other processes may stop it, and with CAP_SYS_PTRACE take what it has open and write to it.
+//! Reads a new process's exec status. An empty report means that `execve` succeeded.
+//!
+//! The report is untrusted. Until the exec, other processes in the container can stop the new
+//! process and, with `CAP_SYS_PTRACE`, write to its descriptors.
 
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
@@ -9,12 +11,12 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::init::process::{ExecFailure, NOT_EXECUTABLE, NOT_FOUND};
 
-/// How long an exec may take that nobody has set a time for.
+/// Default timeout for a new process to call `execve`.
 pub(super) const PATIENCE: Duration = Duration::from_secs(20);
-/// Longer than any that is true.
+/// Maximum report size in bytes, larger than any legitimate report.
 const LONGEST: usize = 8 << 10;
 
-/// All that comes, up to a bound; none when the other end is still open by then.
+/// Reads until EOF or the size limit. Returns `None` if the deadline passes first.
 pub(super) fn read_until(report: impl AsFd, until: Instant) -> Option<Vec<u8>> {
     let mut text = Vec::new();
     let mut buffer = [0; 1024];
@@ -31,8 +33,9 @@ pub(super) fn read_until(report: impl AsFd, until: Instant) -> Option<Vec<u8>> {
     Some(text)
 }
 
-/// Why there is no command, when there is any report. It may be another's, in the new process's name: it is never
-/// the kind of an answer and names no process, and what the new process does not say is not passed on.
+/// Parses an exec failure, or returns `None` for an empty report. Because the report may be forged,
+/// only the two failure codes are accepted, so it can never pass as a success response or supply a
+/// PID.
 pub(super) fn failure(report: &[u8]) -> Option<ExecFailure> {
     let (code, message) = report.split_first()?;
     let (code, message) = match *code {
@@ -40,12 +43,13 @@ pub(super) fn failure(report: &[u8]) -> Option<ExecFailure> {
             let message = String::from_utf8_lossy(message);
             (code, message.replace(char::is_control, " "))
         }
-        _ => (NOT_EXECUTABLE, "the container's processes have spoken in its name".to_owned()),
+        _ => (NOT_EXECUTABLE, "invalid exec status: another process in the container may have forged it".to_owned()),
     };
     Some(ExecFailure { code, message })
 }
 
-/// Waits for something to read, or the end; of a process's handle: for that process's end.
+/// Waits until `from` is readable or at EOF; a pidfd is readable once its process exits. Returns
+/// `false` at the deadline.
 pub(super) fn is_readable(from: impl AsFd, until: Instant) -> bool {
     loop {
         let left = until.saturating_duration_since(Instant::now()) + Duration::from_millis(1);
@@ -53,7 +57,7 @@ pub(super) fn is_readable(from: impl AsFd, until: Instant) -> bool {
         match poll(&mut [PollFd::new(from.as_fd(), PollFlags::POLLIN)], left) {
             Ok(0) if Instant::now() >= until => return false,
             Ok(0) | Err(Errno::EINTR) => {}
-            // What is wrong the one who reads hears.
+            // The following read reports any error.
             Ok(_) | Err(_) => return true,
         }
     }
@@ -67,11 +71,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_says_that_there_is_no_command_and_nothing_else() {
-        assert!(failure(b"").is_none(), "it runs");
+    fn report_can_only_signal_exec_failure() {
+        assert!(failure(b"").is_none(), "an empty report means success");
         let missing = failure(b"\x7fexec: \"x\"\x1b[2J").unwrap();
         assert_eq!((missing.code, missing.message.as_str()), (127, "exec: \"x\" [2J"));
-        // Answers that all is well, or that the request failed, and with it a process's number.
+        // Forged success and failure responses that carry a PID.
         for forged in [&b"\x001234"[..], b"\x011234", b"X\x001234", b"\x00"] {
             let failed = failure(forged).unwrap();
             assert!(failed.code == 126 && !failed.message.contains("1234"), "{}", failed.message);
@@ -79,11 +83,11 @@ mod tests {
     }
 
     #[test]
-    fn a_report_ends_whatever_the_other_side_does() {
+    fn read_is_bounded_in_time_and_size() {
         let soon = || Instant::now() + Duration::from_millis(20);
         let (here, mut there) = UnixStream::pair().unwrap();
         there.write_all(b"why").unwrap();
-        assert_eq!(read_until(&here, soon()), None, "it is open");
+        assert_eq!(read_until(&here, soon()), None, "an open socket must time out");
         drop(there);
         let (here, mut there) = UnixStream::pair().unwrap();
         there.write_all(&[b'x'; LONGEST * 2]).unwrap();

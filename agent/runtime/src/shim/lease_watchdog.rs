@@ -1,8 +1,8 @@
-//! Who keeps a container's lease: a process of its own beside the shim, which has nothing open that the container has. Who
-//! waits in splice(2) holds the pipe's lock, and a shim that reads that pipe sleeps for as long, whatever signals come.
+//! The lease watchdog, which kills a container when its lease expires or its shim exits.
 //!
-//! It kills the whole group, since the first process can make itself deaf in the same way: when the lease has run out, and
-//! when the shim is gone.
+//! It is a separate process that shares no descriptors with the container. A process blocked in
+//! splice(2) holds the pipe's lock, which could put the shim into uninterruptible sleep. The
+//! watchdog kills the entire cgroup, because init can block itself in the same way.
 
 use std::io::{self, Read, Write};
 use std::net::Shutdown;
@@ -17,7 +17,8 @@ use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFl
 use super::Settings;
 use crate::sys::{self, Forked};
 
-/// The shim's side. Dropped, it returns when all in the container has been killed.
+/// The shim's handle to the watchdog. Dropping it blocks until all container processes have been
+/// killed.
 pub(super) struct Keeper(UnixStream);
 
 impl Keeper {
@@ -29,7 +30,8 @@ impl Keeper {
             Forked::Child => {
                 sys::set_name(c"shoal-lease");
                 sys::set_command_line(&format!("shoal-lease {}", settings.dir.display()));
-                // Whatever goes wrong ends the container: nobody would keep its time.
+                // Fail closed: any error kills the container, since the lease could no longer be
+                // enforced.
                 let _ = nix::unistd::setsid();
                 let closed = sys::close_others(&[other.as_fd(), timer.as_fd()]);
                 let kill = settings.open_kill();
@@ -39,7 +41,7 @@ impl Keeper {
         }
     }
 
-    /// Lets the container run until then: milliseconds since the host's start, with the lowest byte first.
+    /// Sets the lease deadline, in little-endian milliseconds since boot.
     pub(super) fn set(&mut self, until: &[u8; 8]) -> io::Result<()> {
         self.0.write_all(until)
     }
@@ -47,12 +49,12 @@ impl Keeper {
 
 impl Drop for Keeper {
     fn drop(&mut self) {
-        // It says nothing but its end, which may have been.
+        // The watchdog never writes, so the read returns when it exits.
         let _ = self.0.shutdown(Shutdown::Write).and_then(|()| self.0.read(&mut [0]));
     }
 }
 
-/// Until the last time that was told has come, or nobody is left to tell another.
+/// Waits until the latest deadline passes or the shim closes the socket.
 fn wait(mut line: &UnixStream, timer: &TimerFd) -> io::Result<()> {
     loop {
         let mut fds = [timer.as_fd(), line.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
@@ -65,7 +67,7 @@ fn wait(mut line: &UnixStream, timer: &TimerFd) -> io::Result<()> {
         }
         let mut millis = [0; 8];
         line.read_exact(&mut millis)?;
-        // Zero would stop the timer.
+        // A value of zero would disarm the timer.
         let until = Duration::from_millis(u64::from_le_bytes(millis).max(1));
         let until = Expiration::OneShot(TimeSpec::from_duration(until));
         timer.set(until, TimerSetTimeFlags::TFD_TIMER_ABSTIME)?;

@@ -1,4 +1,4 @@
-//! What the shim answers on its socket.
+//! Serves requests on the shim's control socket.
 
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
@@ -15,22 +15,24 @@ use super::{Shim, exec, nanos};
 use crate::shim_protocol::{self, Request};
 use crate::sys::{self, Forked};
 
-/// For the way of an answer, which has room in the socket; and for the end of what has said that it ends.
+/// Timeout for writing a response, which fits in the socket buffer, and for init to exit after
+/// reporting a failure.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// Connections that wait for the exit; more are refused.
+/// Maximum number of connections waiting for the exit. Further wait requests are rejected.
 const MAX_WAITING: usize = 1000;
-/// Connections whose requests are still on their way; further ones are not accepted yet.
+/// Maximum number of connections with incomplete requests. At the limit, no new connections are
+/// accepted.
 const MAX_ASKING: usize = 100;
 
-/// One whose request has not come whole yet. It has all the time that it needs: on a busy host the agent may
-/// not run for seconds. Nobody waits for it.
+/// A connection whose request is incomplete. It never blocks the shim and has no timeout, because
+/// the agent may not be scheduled for seconds on a busy host.
 pub(super) struct Asking {
     connection: UnixStream,
     received: Vec<u8>,
 }
 
 impl Asking {
-    /// Takes in what there is; whether that is all.
+    /// Reads the available bytes and returns whether the request is complete.
     fn read(&mut self) -> io::Result<bool> {
         let mut buffer = [0; 4096];
         loop {
@@ -67,9 +69,9 @@ impl Shim<'_> {
         }
     }
 
-    /// Goes on with those that have sent more.
+    /// Continues reading the partial requests whose connections are ready.
     pub(super) fn hear(&mut self, ready: &[(Token, PollFlags)]) {
-        // From the last on, so that the others keep their places.
+        // Iterate in reverse so that removals do not shift the remaining indexes.
         for (token, _) in ready.iter().rev() {
             if let Token::Asking(index) = token {
                 let asking = self.asking.remove(*index);
@@ -82,7 +84,7 @@ impl Shim<'_> {
         match asking.read() {
             Ok(true) => {}
             Ok(false) => return self.asking.push(asking),
-            // It went away, or does not know how to ask.
+            // The client disconnected or sent a malformed request.
             Err(_) => return,
         }
         let Asking { connection, received } = asking;
@@ -103,39 +105,40 @@ impl Shim<'_> {
             Request::Wait if self.waiting.len() < MAX_WAITING => {
                 return self.waiting.push(connection);
             }
-            Request::Wait => Err((shim_protocol::FAILED, "too many wait for it".to_owned())),
+            Request::Wait => Err((shim_protocol::FAILED, "too many clients are waiting for the container".to_owned())),
             Request::Exec => return self.exec(connection, payload),
             Request::Attach => return self.attach(connection, payload),
         };
-        // A client that went away wants no answer.
+        // Ignore errors: the client may have disconnected.
         let _ = match answer {
             Ok(text) => shim_protocol::reply(&mut connection, shim_protocol::OK, text.as_bytes()),
             Err((kind, text)) => shim_protocol::reply(&mut connection, kind, text.as_bytes()),
         };
     }
 
-    /// `PID STARTED`, the second 0 before the start.
+    /// Formats the state as `PID STARTED`, where `STARTED` is 0 before the start.
     fn state(&self) -> String {
         format!("{} {}", self.init.pid(), self.started.map_or(0, nanos))
     }
 
     fn start(&mut self) -> Result<String, (u8, String)> {
         if self.started.is_some() {
-            return Err((shim_protocol::FAILED, "it is running".to_owned()));
+            return Err((shim_protocol::FAILED, "the container is already running".to_owned()));
         }
         let gone =
-            |error: std::io::Error| (shim_protocol::FAILED, format!("init is gone: {error}"));
+            |error: std::io::Error| (shim_protocol::FAILED, format!("the container's init process has exited: {error}"));
         self.tell_init().map_err(gone)?;
         self.words = None;
         let report = read_until(&self.outcome, Instant::now() + exec_status::PATIENCE);
         self.follow_init().map_err(gone)?;
         let Some(report) = report else {
             let _ = self.init.signal(libc::SIGKILL);
-            let why = "the processes that it is to be among have kept it from starting";
+            let why = "timed out starting the container: processes in its shared PID namespace may \
+                 have stopped it";
             return Err((shim_protocol::FAILED, why.to_owned()));
         };
         if let Some(failed) = exec_status::failure(&report) {
-            // It ends by itself, unless this was said in its name.
+            // Init exits on its own unless the report was forged.
             if !is_readable(&self.init, Instant::now() + PATIENCE) {
                 let _ = self.init.signal(libc::SIGKILL);
             }
@@ -148,24 +151,25 @@ impl Shim<'_> {
     fn signal(&self, payload: &[u8]) -> Result<String, (u8, String)> {
         let number = payload.first().copied().unwrap_or(0);
         if let Some(mut kill) = self.kill.as_ref().filter(|_| i32::from(number) == libc::SIGKILL) {
-            // Init can keep its own end, and with it that of the others, waiting for one of them.
+            // Kill the whole cgroup, because init could delay its own exit, and the others', by
+            // blocking on another process.
             let _ = kill.write_all(b"1");
         }
-        // Real-time signals too, which have no names.
+        // Use the raw number, so that real-time signals work too.
         self.init
             .signal(number.into())
             .map(|()| String::new())
-            .map_err(|error| (shim_protocol::FAILED, format!("signal {number}: {error}")))
+            .map_err(|error| (shim_protocol::FAILED, format!("cannot send signal {number}: {error}")))
     }
 
     fn set_lease(&mut self, payload: &[u8]) -> Result<String, (u8, String)> {
         let Some(millis) = payload.first_chunk::<8>() else {
-            return Err((shim_protocol::FAILED, "a lease without a time".to_owned()));
+            return Err((shim_protocol::FAILED, "invalid lease request: missing time".to_owned()));
         };
-        // Somebody may have killed the one before.
+        // Restart the watchdog if the previous one was killed.
         if self.keeper.as_mut().is_none_or(|keeper| keeper.set(millis).is_err()) {
             let failed =
-                |error| (shim_protocol::FAILED, format!("nobody keeps its lease: {error}"));
+                |error| (shim_protocol::FAILED, format!("cannot start the lease watchdog: {error}"));
             let keeper = Keeper::start(self.settings).map_err(failed)?;
             self.keeper.insert(keeper).set(millis).map_err(failed)?;
         }
@@ -185,19 +189,19 @@ impl Shim<'_> {
 
     fn exec(&mut self, mut connection: UnixStream, payload: &[u8]) {
         if self.started.is_none() {
-            // Its init is on the host's side of some namespaces.
+            // Before the start, init is still in some of the host's namespaces.
             let _ = shim_protocol::reply(
                 &mut connection,
                 shim_protocol::FAILED,
-                b"it has not started yet",
+                b"the container has not started yet",
             );
             return;
         }
         match sys::fork() {
             Ok(Forked::Child) => {
-                // Of the shim's descriptors nothing else: whoever waits for the end of a pipe or a
-                // connection would wait for the exec's.
-                // It waits for its client for as long as that takes.
+                // Close the shim's other descriptors, or anyone waiting for EOF on them would have
+                // to wait for this exec. Clear the write timeout, because an exec waits for its
+                // client indefinitely.
                 if sys::close_others(&[connection.as_fd(), self.init.as_fd()]).is_err()
                     || connection.set_write_timeout(None).is_err()
                 {
@@ -207,7 +211,7 @@ impl Shim<'_> {
             }
             Ok(Forked::Parent(_)) => {}
             Err(error) => {
-                let text = format!("no process for the exec: {error}");
+                let text = format!("cannot fork the exec process: {error}");
                 let _ =
                     shim_protocol::reply(&mut connection, shim_protocol::FAILED, text.as_bytes());
                 let _ = connection.flush();

@@ -1,5 +1,5 @@
-//! Between a process's standard streams and whoever wants them: the log, and attached clients.
-//! The process's side never waits long for a client that only looks on (see `client`), nor for the log.
+//! Relays a process's standard streams to its log and to attached clients. Neither the log nor a
+//! passive client can block the process for long (see `client`).
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
@@ -15,24 +15,24 @@ use crate::log::writer::Stream;
 use crate::shim_protocol::stream;
 use crate::sys::{self, Process};
 
-/// Input that waits for the process; a client that sends more waits too.
+/// Maximum bytes of buffered input. Beyond this, clients are no longer read (backpressure).
 const INPUT_LIMIT: usize = 256 << 10;
-/// What a process that has ended may have left in its pipes, and a bound against one that shares
-/// them with others who go on writing.
+/// Maximum bytes drained from the pipes after the process exits. Other processes that share the
+/// pipes could write forever.
 const DRAIN_LIMIT: usize = 4 << 20;
-/// Milliseconds between looks at a log that is full and being read.
+/// Poll interval in milliseconds while the log is full and held by a reader.
 const LOG_PATIENCE: u8 = 10;
-/// For the last output's way to the clients.
+/// Timeout for delivering the final output to clients.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(10);
 
-/// A process's standard streams, as their other end.
+/// The shim's ends of a process's standard streams.
 pub(super) struct Streams {
-    /// Standard output and error; a terminal has one for both.
+    /// Stdout and stderr. A terminal uses only the first.
     pub(super) output: [Option<OwnedFd>; 2],
     pub(super) input: Option<OwnedFd>,
     pub(super) is_terminal: bool,
-    /// The process's own end of its terminal. Without, that would seem to have ended whenever the process has closed it, as
-    /// inits do between their messages to /dev/console.
+    /// The PTY slave, kept open so that the master does not see a hangup whenever the process
+    /// closes it. Init systems do that between writes to /dev/console.
     pub(super) peer: Option<OwnedFd>,
 }
 
@@ -40,16 +40,16 @@ pub(super) struct Relay {
     streams: Streams,
     pending: Vec<u8>,
     close_input: bool,
-    /// The input ends with the first client that brought some.
+    /// Whether stdin closes when the first client that supplies input closes it or disconnects.
     pub(super) input_once: bool,
-    /// The process is its client's, as an exec is: it waits for that however slowly it reads, and
-    /// hangs up once it is gone.
+    /// The process, if it is tied to its client as an exec is. It blocks on a slow client and is
+    /// hung up when the client disconnects.
     pub(super) follows_client: Option<Process>,
     clients: Vec<Client>,
     sink: Option<Sink>,
 }
 
-/// What a descriptor in the poll set is.
+/// Identifies a descriptor in the poll set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Token {
     Listener,
@@ -80,7 +80,7 @@ impl Relay {
         self.clients.push(client);
     }
 
-    /// The process has opened its terminal: this is the other end of it.
+    /// Sets the PTY master of the terminal that the process has opened.
     pub(super) fn set_terminal(&mut self, terminal: OwnedFd) -> nix::Result<()> {
         fcntl(&terminal, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         let input = terminal.try_clone().map_err(|_| Errno::EMFILE)?;
@@ -92,17 +92,17 @@ impl Relay {
         Ok(())
     }
 
-    /// Sets the size of the terminal, when it is one.
+    /// Resizes the terminal, if there is one.
     pub(super) fn resize(&self, columns: u16, rows: u16) {
         if self.streams.is_terminal
             && let Some(terminal) = &self.streams.output[0]
         {
-            // A terminal whose other end is closed has no size.
+            // Ignore errors: the terminal may have been closed.
             let _ = sys::set_window_size(terminal.as_fd(), columns, rows);
         }
     }
 
-    /// Adds what is to be waited for; returns how long at the most.
+    /// Adds the relay's descriptors to the poll set and returns the poll timeout.
     pub(super) fn register<'a>(
         &'a self,
         fds: &mut Vec<PollFd<'a>>,
@@ -150,7 +150,7 @@ impl Relay {
         })
     }
 
-    /// Does what the poll found to do.
+    /// Handles the descriptors that `poll` reported as ready.
     pub(super) fn handle(&mut self, ready: &[(Token, PollFlags)]) {
         if let Some(sink) = &mut self.sink {
             sink.try_to_go_on();
@@ -191,17 +191,17 @@ impl Relay {
         self.write_input();
     }
 
-    /// What happens to a process whose terminal is closed.
+    /// Hangs up the process as if its terminal had closed.
     fn hang_up(&mut self, process: &Process) {
         if self.streams.is_terminal {
-            // The kernel sends the signals once nobody has this end open.
+            // The kernel sends the signals when the last master descriptor is closed.
             self.streams.input = None;
             self.streams.output = [None, None];
             return;
         }
         for signal in [libc::SIGHUP, libc::SIGCONT] {
-            // It may have ended just now. The second is for one that is stopped, as the kernel
-            // does it.
+            // The process may have just exited. Like the kernel, also send SIGCONT in case it is
+            // stopped.
             let _ = process.signal_group(signal);
         }
     }
@@ -209,7 +209,7 @@ impl Relay {
     fn hear(&mut self, message: Message) {
         match message {
             Message::Input(bytes) if self.streams.input.is_some() => self.pending.extend(bytes),
-            // Nobody reads it.
+            // Stdin is closed, so discard the input.
             Message::Input(_) => {}
             Message::CloseInput => self.close_input |= self.input_once,
             Message::Resize { columns, rows } => self.resize(columns, rows),
@@ -229,7 +229,7 @@ impl Relay {
                 Err(Errno::EINTR) => {}
                 Err(Errno::EAGAIN) => break,
                 Err(_) => {
-                    // The process reads no more.
+                    // The process has closed its stdin.
                     self.pending = Vec::new();
                     self.streams.input = None;
                     return;
@@ -239,14 +239,15 @@ impl Relay {
         self.pending.drain(..written);
         if self.pending.is_empty() {
             self.pending = Vec::new();
-            // A terminal has no end of its own to close.
+            // A terminal's input cannot be closed separately.
             if self.close_input && !self.streams.is_terminal {
                 self.streams.input = None;
             }
         }
     }
 
-    /// One read, so that much output starves nothing else; returns how much.
+    /// Performs a single read, so that heavy output cannot starve other events. Returns the number
+    /// of bytes read.
     fn read_output(&mut self, index: usize) -> usize {
         let stream = if index == 0 { Stream::Stdout } else { Stream::Stderr };
         let Some(output) = &self.streams.output[index] else { return 0 };
@@ -262,7 +263,7 @@ impl Relay {
                 count
             }
             Err(Errno::EAGAIN | Errno::EINTR) => 0,
-            // A terminal says EIO once nobody has its other side open.
+            // A PTY master returns `EIO` once the slave is fully closed.
             Ok(_) | Err(_) => {
                 if let Some(sink) = &mut self.sink {
                     sink.flush_partial(stream);
@@ -273,9 +274,9 @@ impl Relay {
         }
     }
 
-    /// The process has ended: takes the rest of its output, and tells the clients.
+    /// Drains the output of the exited process and sends its exit status to the clients.
     pub(super) fn finish(&mut self, exit: &ExitStatus) {
-        // Nobody who waits for the end waits for a reader.
+        // Enlarge the client buffers so that a slow reader does not delay the exit notification.
         self.clients.iter_mut().for_each(|client| client.make_room(DRAIN_LIMIT));
         let mut drained = 0;
         for index in 0..2 {
@@ -302,7 +303,7 @@ impl Relay {
         }
     }
 
-    /// Until all clients are as wanted, gone, or too slow.
+    /// Flushes clients until each satisfies `done` or disconnects, or the flush timeout expires.
     fn wait_until(&mut self, done: impl Fn(&Client) -> bool) {
         let deadline = Instant::now() + FLUSH_PATIENCE;
         loop {
@@ -319,7 +320,7 @@ impl Relay {
             let mut fds: Vec<PollFd<'_>> =
                 waiting.map(|client| PollFd::new(client.fd(), PollFlags::POLLOUT)).collect();
             let left = PollTimeout::try_from(left.min(1000)).unwrap_or(PollTimeout::MAX);
-            // Interrupted: look again.
+            // On `EINTR`, the loop checks again.
             let _ = nix::poll::poll(&mut fds, left);
             drop(fds);
             self.clients.iter_mut().for_each(Client::flush);

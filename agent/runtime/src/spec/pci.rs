@@ -1,5 +1,6 @@
-//! The files of sysfs that are the memory and the ports of the host's PCI devices, its screen among them. The kernel gives them to
-//! whoever is root, without any capability, and by a read-only mount too (Documentation/PCI/sysfs-pci.rst).
+//! Finds the sysfs files that expose the memory and I/O ports of PCI devices, including the
+//! framebuffer. Root can read them without any capability, even through a read-only mount
+//! (Documentation/PCI/sysfs-pci.rst).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,7 +8,8 @@ use std::sync::{Mutex, PoisonError};
 
 use super::entries;
 
-/// All of them, by paths without links. Looked for again when the host has other devices.
+/// Returns the canonical paths of all PCI resource files. The result is cached until the device
+/// list changes.
 pub(super) fn insides() -> io::Result<Vec<String>> {
     static KNOWN: Mutex<(Vec<PathBuf>, Vec<String>)> = Mutex::new((Vec::new(), Vec::new()));
     let devices = entries(Path::new("/sys/bus/pci/devices"))?;
@@ -23,7 +25,8 @@ pub(super) fn insides() -> io::Result<Vec<String>> {
 fn insides_of(device: &Path) -> io::Result<Vec<String>> {
     let is_inside = |file: &PathBuf| {
         let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        // `resource0`, `resource0_wc`; not the list that `resource` is, nor `resource0_resize`.
+        // Match `resource0` and `resource0_wc`, but not the `resource` listing or
+        // `resource0_resize`.
         let number = name.strip_prefix("resource").map(|rest| rest.trim_end_matches("_wc"));
         matches!(name, "rom" | "vpd") || number.is_some_and(|number| number.parse::<u8>().is_ok())
     };
@@ -36,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_only_tells_of_a_device_stays() {
+    fn informational_files_are_not_masked() {
         let device = tempfile::tempdir().unwrap();
         for name in ["resource", "resource0", "resource0_resize", "resource2_wc", "rom", "vendor"] {
             std::fs::write(device.path().join(name), "").unwrap();

@@ -1,5 +1,5 @@
-//! Processes: made, signalled, waited for. A number may come to mean another process once its own is reaped, so
-//! what is kept of a process is its descriptor ([`Process`]).
+//! System calls for creating, signaling and waiting for processes. A PID can be reused once its
+//! process is reaped, so processes are tracked by pidfd ([`Process`]).
 
 use std::fmt::Display;
 use std::fs::{self, File};
@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicI32, Ordering};
 
 use super::check;
 
-/// Opens a process's namespace of a kind, by any of its threads: the first has none when it has ended before the others.
+/// Opens a process's namespace of the given kind. Falls back to its other threads, because an
+/// exited main thread has no namespaces.
 pub(crate) fn namespace_of(pid: impl Display, kind: &str) -> io::Result<File> {
     File::open(format!("/proc/{pid}/ns/{kind}")).or_else(|error| {
         let threads = fs::read_dir(format!("/proc/{pid}/task"))?.flatten();
@@ -19,31 +20,32 @@ pub(crate) fn namespace_of(pid: impl Display, kind: &str) -> io::Result<File> {
     })
 }
 
-/// Whether a namespace belongs to this process's user namespace (ioctl_ns(2)).
+/// Returns whether `namespace` is owned by this process's user namespace (ioctl_ns(2)).
 pub(crate) fn is_of_own_users(namespace: &File) -> io::Result<bool> {
     let own = match fs::metadata("/proc/self/ns/user") {
-        // A kernel may have none.
+        // The kernel may be built without user namespaces.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(true),
         own => own?,
     };
     Ok(owner_of(namespace)?.metadata()?.ino() == own.ino())
 }
 
-/// The user namespace that a namespace belongs to.
+/// Opens the user namespace that owns `namespace`.
 pub(crate) fn owner_of(namespace: &File) -> io::Result<File> {
-    // SAFETY: takes no argument.
+    // SAFETY: `NS_GET_USERNS` takes no argument.
     let owner = check(unsafe { libc::ioctl(namespace.as_raw_fd(), libc::NS_GET_USERNS) }.into())?;
-    // SAFETY: the call has made it, and nothing else has it.
+    // SAFETY: the ioctl returned a new descriptor that nothing else owns.
     Ok(unsafe { File::from_raw_fd(owner as RawFd) })
 }
 
-/// Who `fork` or `clone3` returned to.
+/// The side of a `fork` or `clone3` on which the call returned.
 pub(crate) enum Forked {
     Child,
     Parent(libc::pid_t),
 }
 
-/// Forks. The process must have one thread: the child may then go on as if it were alone.
+/// Forks the process, which must be single-threaded so that the child can safely run arbitrary
+/// code.
 pub(crate) fn fork() -> io::Result<Forked> {
     // SAFETY: shims and inits are single-threaded, so no lock is held by a thread that the child
     // does not have.
@@ -69,34 +71,38 @@ pub(crate) fn clone3(namespaces: u64, cgroup: Option<BorrowedFd<'_>>) -> io::Res
     Ok(if pid == 0 { Forked::Child } else { Forked::Parent(pid as libc::pid_t) })
 }
 
-/// The number of a process that another makes in this one's place, where this one finds it.
+/// Shared memory through which an intermediate child reports the PID of the process that replaces
+/// it.
 #[derive(Clone, Copy)]
 pub(crate) struct Successor(&'static AtomicI32);
 
 impl Successor {
-    /// For a process that is forked after this.
+    /// Maps the shared memory. Call it before forking the intermediate child.
     pub(crate) fn expect() -> io::Result<Self> {
         let (size, rights) = (size_of::<AtomicI32>(), libc::PROT_READ | libc::PROT_WRITE);
         let kind = libc::MAP_SHARED | libc::MAP_ANONYMOUS;
-        // SAFETY: new memory, at no address that is asked for.
+        // SAFETY: creates a new anonymous mapping at an address chosen by the kernel.
         let memory = unsafe { libc::mmap(std::ptr::null_mut(), size, rights, kind, -1, 0) };
         if memory == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
         }
-        // SAFETY: a page of zeros, which is a number, and is never unmapped.
+        // SAFETY: the zeroed page is a valid `AtomicI32` and is never unmapped.
         Ok(Self(unsafe { &*memory.cast::<AtomicI32>() }))
     }
 
-    /// None as long as there is none.
+    /// Returns the successor's PID, or `None` if it has not been forked yet.
     pub(crate) fn pid(self) -> Option<libc::pid_t> {
         Some(self.0.load(Ordering::Acquire)).filter(|pid| *pid != 0)
     }
 
-    /// Forks a process that is this one's parent's child, and known to it before it runs. By `clone`: a
-    /// container's filter, which may hold by now, lets that through, and not `clone3`.
+    /// Forks a sibling process (`CLONE_PARENT`) whose PID is visible to the parent before it runs.
+    /// Uses `clone` because the container's seccomp filter, which may already be active, blocks
+    /// `clone3`.
     pub(crate) fn fork(self) -> io::Result<Forked> {
-        // The child must not have it: others may take the child over, and would choose who is believed to be it.
-        // SAFETY: the page stays where it is in this process, which alone the kernel writes the number in.
+        // Keep the page out of the child: an attacker who takes over the child could otherwise
+        // forge the PID.
+        // SAFETY: the page stays mapped in this process, the only one in which the kernel writes
+        // the PID.
         check(unsafe {
             libc::madvise(self.0.as_ptr().cast(), size_of::<AtomicI32>(), libc::MADV_DONTFORK)
                 .into()
@@ -112,7 +118,7 @@ impl Successor {
     }
 }
 
-/// `struct clone_args` of the kernel, its third version (88 bytes).
+/// The kernel's `struct clone_args`, third version (88 bytes).
 #[repr(C)]
 #[derive(Default)]
 struct CloneArgs {
@@ -129,7 +135,7 @@ struct CloneArgs {
     cgroup: u64,
 }
 
-/// A handle on a process that can't come to mean another one.
+/// A process handle backed by a pidfd, which is immune to PID reuse.
 #[derive(Debug)]
 pub(crate) struct Process {
     pid: libc::pid_t,
@@ -137,12 +143,14 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// The caller's child of that number, which it has not reaped.
+    /// Opens the caller's unreaped child with the given PID.
     ///
     /// # Errors
-    /// It has none of that number: whoever has it is somebody else.
+    ///
+    /// Returns an error if `pid` is not a child of the caller.
     pub(crate) fn child(pid: libc::pid_t) -> io::Result<Self> {
-        // SAFETY: all zeros is a value of the type; the kernel writes to nothing else, and reaps nobody.
+        // SAFETY: a zeroed `siginfo_t` is valid, and the kernel writes only to it. `WNOWAIT`
+        // prevents reaping.
         unsafe {
             let mut found: libc::siginfo_t = std::mem::zeroed();
             let flags = libc::WEXITED | libc::WNOHANG | libc::WNOWAIT;
@@ -151,16 +159,16 @@ impl Process {
         Self::find(pid)
     }
 
-    /// The one that has the number now.
+    /// Opens the process that currently has the given PID.
     pub(crate) fn find(pid: libc::pid_t) -> io::Result<Self> {
-        // SAFETY: a plain call; the descriptor it returns is new and ours.
+        // SAFETY: `pidfd_open` takes no pointers.
         let fd = check(unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) })?;
-        // SAFETY: see above.
+        // SAFETY: `pidfd_open` returned a new descriptor that nothing else owns.
         let handle = unsafe { OwnedFd::from_raw_fd(fd as RawFd) };
         Ok(Self { pid, handle })
     }
 
-    /// The one that somebody has handed over by its descriptor.
+    /// Wraps a pidfd received from another process.
     pub(crate) fn handed_over(pid: libc::pid_t, handle: OwnedFd) -> Self {
         Self { pid, handle }
     }
@@ -173,16 +181,17 @@ impl Process {
         self.pid
     }
 
-    /// Sends it any signal, a real-time one too. An error when it has ended and is reaped.
+    /// Sends a signal, which may be a real-time signal. Fails if the process has been reaped.
     pub(crate) fn signal(&self, number: libc::c_int) -> io::Result<()> {
         self.send(number, 0)
     }
 
-    /// Sends a signal to all of the process group that it leads.
+    /// Sends a signal to the process group that this process leads.
     pub(crate) fn signal_group(&self, number: libc::c_int) -> io::Result<()> {
         const PIDFD_SIGNAL_PROCESS_GROUP: libc::c_uint = 1 << 2;
         match self.send(number, PIDFD_SIGNAL_PROCESS_GROUP) {
-            // Before Linux 6.9. The number is still its, as long as it can be signalled.
+            // Fallback before Linux 6.9. If the pidfd can still be signaled, the PID has not been
+            // reused.
             Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
                 self.send(0, 0).and_then(|()| send_signal(-self.pid, number))
             }
@@ -193,36 +202,37 @@ impl Process {
     fn send(&self, number: libc::c_int, flags: libc::c_uint) -> io::Result<()> {
         let handle = self.handle.as_raw_fd();
         let about = std::ptr::null::<libc::siginfo_t>();
-        // SAFETY: without details the kernel reads no memory; a number that is no signal is refused.
+        // SAFETY: with a null `siginfo_t` the kernel reads no memory, and it rejects invalid
+        // signals.
         check(unsafe { libc::syscall(libc::SYS_pidfd_send_signal, handle, number, about, flags) })?;
         Ok(())
     }
 }
 
 impl AsFd for Process {
-    /// Can be read from when it has ended (pidfd_open(2)).
+    /// Returns the pidfd, which becomes readable when the process exits (pidfd_open(2)).
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.handle.as_fd()
     }
 }
 
-/// Sends any signal, by a number that is certain: of the caller's own child, not reaped yet.
+/// Sends a signal by PID. Use it only if the PID cannot have been reused, as for an unreaped child.
 pub(crate) fn send_signal(pid: libc::pid_t, number: libc::c_int) -> io::Result<()> {
-    // SAFETY: plain call; a number that is no signal is refused.
+    // SAFETY: `kill` takes no pointers and rejects invalid signals.
     check(unsafe { libc::kill(pid, number) }.into())?;
     Ok(())
 }
 
-/// How a process has ended.
+/// How a process terminated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum End {
     Exited(i32),
-    /// By this signal.
+    /// The process was killed by this signal.
     Killed(i32),
 }
 
 impl End {
-    /// As a shell has it.
+    /// Returns the shell-style exit code, which is 128 plus the signal number if killed.
     pub(crate) fn code(self) -> i32 {
         match self {
             Self::Exited(code) => code,
@@ -238,7 +248,7 @@ impl End {
     }
 }
 
-/// Waits until a child has ended, and reaps it.
+/// Waits for a child to terminate and reaps it.
 pub(crate) fn wait(pid: libc::pid_t) -> io::Result<End> {
     match wait_for(pid, 0)? {
         Some((_, end)) => Ok(end),
@@ -246,8 +256,9 @@ pub(crate) fn wait(pid: libc::pid_t) -> io::Result<End> {
     }
 }
 
-/// The same, and reaps all others that end meanwhile. A process of a container's can make its parent the tracer of its
-/// threads (ptrace(2), `PTRACE_TRACEME`), and does not end before that one has reaped them.
+/// Waits for `pid`, reaping all other children that terminate in the meantime. A container process
+/// can make its parent trace its threads (ptrace(2), `PTRACE_TRACEME`), and then cannot exit until
+/// they are reaped.
 pub(crate) fn wait_among_all(pid: libc::pid_t) -> io::Result<End> {
     loop {
         if let Some((_, end)) = wait_for(-1, 0)?.filter(|(ended, _)| *ended == pid) {
@@ -256,17 +267,18 @@ pub(crate) fn wait_among_all(pid: libc::pid_t) -> io::Result<End> {
     }
 }
 
-/// Reaps a child that has ended; none when those that there are run. Without children it is an error
-/// (ECHILD).
+/// Reaps one terminated child without blocking. Returns `None` if all children are running, or
+/// `ECHILD` if there are none.
 pub(crate) fn reap() -> io::Result<Option<(libc::pid_t, End)>> {
     wait_for(-1, libc::WNOHANG)
 }
 
-/// Not by `nix`: of a process that a real-time signal has killed it says EINVAL, after it has reaped it.
+/// Calls `waitpid` directly, because `nix` returns `EINVAL` after reaping a process killed by a
+/// real-time signal.
 fn wait_for(pid: libc::pid_t, flags: libc::c_int) -> io::Result<Option<(libc::pid_t, End)>> {
     loop {
         let mut status = 0;
-        // SAFETY: the kernel writes one number.
+        // SAFETY: the kernel writes only the `status` integer.
         match check(unsafe { libc::waitpid(pid, &raw mut status, flags) }.into()) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
@@ -279,7 +291,7 @@ fn wait_for(pid: libc::pid_t, flags: libc::c_int) -> io::Result<Option<(libc::pi
                 if libc::WIFSIGNALED(status) {
                     return Ok(Some((pid, End::Killed(libc::WTERMSIG(status)))));
                 }
-                // It has only stopped, which is told of who is traced.
+                // A traced child stopped. Keep waiting.
             }
         }
     }
@@ -290,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    #[allow(clippy::zombie_processes)] // the function to be tried waits for it
+    #[allow(clippy::zombie_processes)] // the function under test reaps the child
     fn a_killed_child_is_reaped_with_its_signal_though_that_has_no_name() {
         for signal in [libc::SIGTERM, libc::SIGRTMIN() + 3, libc::SIGRTMAX()] {
             let child = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
@@ -298,12 +310,12 @@ mod tests {
             process.signal(signal).unwrap();
             let end = wait(process.pid()).unwrap();
             assert_eq!((end, end.code()), (End::Killed(signal), 128 + signal));
-            assert!(process.signal(signal).is_err(), "its number may be another's by now");
+            assert!(process.signal(signal).is_err(), "signaling a reaped process must fail");
         }
     }
 
     #[test]
-    fn only_a_child_is_found() {
+    fn child_rejects_other_processes() {
         assert!(Process::child(1).is_err() && Process::child(std::process::id() as i32).is_err());
     }
 }

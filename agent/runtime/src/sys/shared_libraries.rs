@@ -1,4 +1,4 @@
-//! What the dynamic loader has loaded for this program.
+//! Lists the shared objects that the dynamic loader has loaded into this process.
 
 use std::ffi::{CStr, OsStr};
 use std::os::unix::ffi::OsStrExt;
@@ -6,22 +6,23 @@ use std::path::PathBuf;
 
 /// A shared object.
 pub(crate) struct Library {
-    /// As the loader has found it: its last name is the one that was asked for.
+    /// Path at which the loader found the object. Its file name is the name that was requested.
     pub(crate) path: PathBuf,
-    /// It is the loader itself (ld.so(8)).
+    /// Whether this is the dynamic loader itself (ld.so(8)).
     pub(crate) is_loader: bool,
 }
 
-/// Those that are files; none for a program that is linked statically.
+/// Returns the loaded shared objects that are backed by files. Empty for a static binary.
 pub(crate) fn libraries() -> Vec<Library> {
     unsafe extern "C" fn add(
         object: *mut libc::dl_phdr_info,
         _: usize,
         all: *mut libc::c_void,
     ) -> libc::c_int {
-        // SAFETY: the loader gives a description that is good during this call, and `all` is the list below.
+        // SAFETY: `object` is valid for the duration of the callback, and `all` points to the `Vec`
+        // below.
         let (object, all) = unsafe { (&*object, &mut *all.cast::<Vec<Library>>()) };
-        // SAFETY: a name is a C string; the vector of the kernel's is only read.
+        // SAFETY: `dlpi_name` is a C string, and `getauxval` only reads the auxiliary vector.
         let (name, loader) =
             unsafe { (CStr::from_ptr(object.dlpi_name), libc::getauxval(libc::AT_BASE)) };
         let path = PathBuf::from(OsStr::from_bytes(name.to_bytes()));
@@ -31,7 +32,7 @@ pub(crate) fn libraries() -> Vec<Library> {
         0
     }
     let mut all: Vec<Library> = Vec::new();
-    // SAFETY: the list outlives the call, and nobody else has it.
+    // SAFETY: the `Vec` outlives the call and is not aliased.
     unsafe { libc::dl_iterate_phdr(Some(add), (&raw mut all).cast()) };
     all
 }

@@ -1,5 +1,5 @@
-//! Needs a kernel with AppArmor: Debian's and Ubuntu's have it, and so has the virtual machine of
-//! scripts/vm.sh.
+//! AppArmor tests. They require a kernel with AppArmor, such as those of Debian, Ubuntu or the VM
+//! started by scripts/vm.sh.
 
 use std::fs;
 
@@ -12,7 +12,7 @@ pub(super) fn its_default_profile_holds(fixture: &Fixture) {
     if !enabled.is_ok_and(|text| text.starts_with('Y')) {
         return println!("SKIPPED: the kernel has no AppArmor");
     }
-    // Rights that the other walls would let through.
+    // Grant all capabilities and disable seccomp so that only AppArmor restricts the container.
     let open = |request: &mut CreateRequest| {
         request.capabilities = u64::MAX;
         request.seccomp = Seccomp::Unconfined;
@@ -27,7 +27,8 @@ pub(super) fn its_default_profile_holds(fixture: &Fixture) {
         request.apparmor = AppArmor::Unconfined;
     });
     assert!(output.starts_with("unconfined\n") && output.contains("mounted"), "{output}");
-    // What is the host's does not rest on the profile, which knows no path of a descriptor from another container.
+    // Read-only mounts protect the host's procfs entries. AppArmor alone is not enough, because it
+    // cannot resolve the path of a descriptor from another container.
     let line = "grep -c -e ' /proc/cpuinfo ro' -e ' /proc/sysvipc ro' /proc/self/mountinfo";
     assert_eq!(fixture.sh(line, |_| {}).1, "2\n");
     let mut request = fixture.request("box", &["sleep", "1000"], |_| {});

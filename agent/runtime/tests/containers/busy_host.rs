@@ -1,5 +1,5 @@
-//! On a busy host the agent may not run for seconds. No container ends by it, nor seems to have. A shim that does
-//! not run at all keeps nobody from ending its container.
+//! Tests for stalls on an overloaded host. A stalled agent must not cause a container to exit or
+//! appear to have exited. A hung shim must not prevent killing its container.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -13,14 +13,14 @@ use shoal_runtime::ContainerState;
 
 use super::fixture::{Fixture, shims_in};
 
-/// A request to wait for the end, without a payload.
+/// An encoded wait request with an empty payload.
 const WAIT: &[u8] = b"W\0\0\0\0";
 
 pub(super) fn a_request_may_come_slowly_and_holds_nobody_up(fixture: &Fixture) {
     fixture.start("box", fixture.request("box", &["sleep", "1000"], |_| {}));
     let mut slow = UnixStream::connect(fixture.dir.path().join("run/box/shim.sock")).unwrap();
     slow.write_all(&WAIT[..2]).unwrap();
-    // The others are answered meanwhile.
+    // The shim keeps serving other clients.
     let state = fixture.runtime.state("box").unwrap();
     assert!(matches!(state, ContainerState::Running { .. }), "{state:?}");
     slow.write_all(&WAIT[2..]).unwrap();
@@ -36,14 +36,14 @@ pub(super) fn a_connection_that_is_cut_is_no_end(fixture: &Fixture) {
     assert_eq!(fixture.wait("box").code, 7);
     let run = fixture.dir.path().join("run");
     let record = fs::read(run.join("box/exit")).unwrap();
-    // The shim of another, which cuts the first who waits, and ends with the second.
+    // A fake shim that drops the first wait connection and records an exit on the second.
     let other = run.join("other");
     fs::create_dir(&other).unwrap();
     let listener = UnixListener::bind(other.join("shim.sock")).unwrap();
     let shim = thread::spawn(move || {
         let mut request = [0; WAIT.len()];
         for end in [false, true] {
-            // Some only look whether it is there.
+            // Skip liveness probes, which connect without sending a request.
             let next = || listener.accept().unwrap().0;
             let mut connection = next();
             while connection.read_exact(&mut request).is_err() {
@@ -61,13 +61,13 @@ pub(super) fn a_connection_that_is_cut_is_no_end(fixture: &Fixture) {
 
 pub(super) fn a_shim_that_hangs_is_no_hindrance_to_an_end(fixture: &Fixture) {
     fixture.start("box", fixture.request("box", &["sleep", "1000"], |_| {}));
-    let [shim] = shims_in(fixture.dir.path())[..] else { panic!("it has one shim") };
+    let [shim] = shims_in(fixture.dir.path())[..] else { panic!("expected exactly one shim") };
     kill(Pid::from_raw(shim as i32), Signal::SIGSTOP).unwrap();
     fixture.runtime.kill_all("box").unwrap();
     let ended = fixture.tokio.block_on(async {
         tokio::time::timeout(Duration::from_secs(5), fixture.runtime.wait("box")).await
     });
-    assert_eq!(ended.expect("it is over").unwrap(), None, "nobody knows how it has ended");
+    assert_eq!(ended.expect("wait should return").unwrap(), None, "the exit status should be unknown");
     assert!(shims_in(fixture.dir.path()).is_empty());
 }
 
@@ -76,7 +76,8 @@ pub(super) fn a_kill_that_the_removal_overtakes_has_worked(fixture: &Fixture) {
     for _ in 0..20 {
         fixture.start("box", fixture.request("box", &["sleep", "1000"], |_| {}));
         thread::scope(|scope| {
-            // Each begins with a kill. One after the other, so that some do while the first is nearly done.
+            // Each delete starts with a kill. Stagger them so that some kills race with the end of
+            // the first delete.
             for _ in (0..100).take_while(|_| runtime.exists("box")) {
                 scope.spawn(|| runtime.delete("box").unwrap());
                 thread::yield_now();

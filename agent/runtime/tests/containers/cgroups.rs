@@ -1,4 +1,4 @@
-//! Control groups.
+//! Tests for cgroups and resource limits.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -12,11 +12,12 @@ use shoal_runtime::{CgroupMode, ExecRequest};
 use super::BUSYBOX;
 use super::fixture::{Fixture, cgroups_named, until};
 
-/// As systemd does, or a container engine: groups in the container's, with its processes in them.
+/// Creates nested cgroups and moves the container's processes into them, as systemd or a container
+/// engine would.
 pub(super) fn a_container_may_have_groups_of_its_own(fixture: &Fixture) {
     let line = "sleep 600 & sleep 600 & wait";
     fixture.start("nest", fixture.request("nest", &["sh", "-c", line], |_| {}));
-    until("it runs", || fixture.runtime.processes("nest").len() == 3);
+    until("the container is running", || fixture.runtime.processes("nest").len() == 3);
     let processes = fixture.runtime.processes("nest");
     for top in cgroups_named(&fixture.parent) {
         let group = top.join("nest");
@@ -39,13 +40,13 @@ pub(super) fn a_container_may_have_groups_of_its_own(fixture: &Fixture) {
         if frozen.exists() {
             fs::write(frozen, "FROZEN").unwrap();
         }
-        // From here on the container's own group takes no processes.
+        // Once controllers are delegated, the container's top cgroup cannot hold processes.
         let controllers = fs::read_to_string(group.join("cgroup.controllers")).unwrap_or_default();
         for controller in controllers.split_whitespace() {
             fs::write(group.join("cgroup.subtree_control"), format!("+{controller}")).unwrap();
         }
     }
-    assert_eq!(fixture.runtime.processes("nest"), processes, "all are found");
+    assert_eq!(fixture.runtime.processes("nest"), processes, "processes in nested cgroups should be listed");
     let request = ExecRequest { args: vec!["true".to_owned()], ..ExecRequest::default() };
     let exec = fixture.runtime.exec("nest", &request).unwrap();
     assert_eq!(exec.exit_code, 0, "{}", String::from_utf8_lossy(&exec.output));
@@ -57,8 +58,9 @@ pub(super) fn a_container_may_have_groups_of_its_own(fixture: &Fixture) {
     assert!(left.iter().all(|group| !group.exists()), "{left:?}");
 }
 
-/// A v2 group that has processes of its own hands on no controllers (cgroups(7), "no internal processes"). Without them
-/// no limit can be set, but devices are no controller's.
+/// A v2 cgroup that contains processes cannot delegate controllers (cgroups(7), "no internal
+/// processes"). Limits then cannot be set, but device filtering needs no controller and must still
+/// work.
 pub(super) fn one_without_controllers_keeps_devices_apart(fixture: &Fixture) {
     if fixture.runtime.cgroup_mode() != CgroupMode::V2 {
         return;
@@ -69,7 +71,7 @@ pub(super) fn one_without_controllers_keeps_devices_apart(fixture: &Fixture) {
     let mut other = Command::new(BUSYBOX).args(["sleep", "600"]).spawn().unwrap();
     fs::write(group.join("cgroup.procs"), other.id().to_string()).unwrap();
 
-    // The disk that the host's root is on.
+    // The block device of the host's root file system.
     let disk = fs::metadata("/").unwrap().dev();
     let line = format!(
         "mknod /tmp/disk b {} {}; head -c 1 /tmp/disk >/tmp/read && echo read",
@@ -122,12 +124,13 @@ pub(super) fn memory_may_be_swapped_out_as_in_docker(fixture: &Fixture) {
             CgroupMode::V2 => read("memory.swap.max").map(|swap| swap + LIMIT),
             CgroupMode::V1 | CgroupMode::Hybrid => read("memory.memsw.limit_in_bytes"),
         };
-        // A kernel without swap has no file.
+        // The file is missing on kernels without swap support.
         assert!(set.is_none_or(|set| set == together), "{id}: {set:?}");
     }
 }
 
-/// The kernel counts terminals for the machine, and pending signals for a user: the container's root is the host's.
+/// The kernel limits PTYs per host and pending signals per user, and the container's root user
+/// shares its UID with host root.
 pub(super) fn what_the_host_has_once_is_shared_out(fixture: &Fixture) {
     let (code, output) =
         fixture.sh("grep devpts /proc/mounts; grep 'pending signals' /proc/self/limits", |_| {});

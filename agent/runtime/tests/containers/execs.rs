@@ -1,4 +1,4 @@
-//! Execs and their clients.
+//! Tests for exec processes and their attached clients.
 
 use std::fs;
 use std::io::Write;
@@ -16,7 +16,7 @@ use super::fixture::{Fixture, shims_in, until};
 use super::path_escapes::exec;
 use super::read_all;
 
-/// A shell line in the container "box", attached to.
+/// Starts an attached exec of a shell command in the container "box".
 fn begin(
     fixture: &Fixture,
     line: &str,
@@ -31,7 +31,7 @@ fn begin(
     fixture.tokio.block_on(fixture.runtime.exec_attached("box", request)).unwrap()
 }
 
-/// Those that have "500" in their command line, as all that is executed here.
+/// Counts the exec processes, identified by "500" in their command line.
 fn executed(fixture: &Fixture) -> usize {
     let processes = fixture.runtime.processes("box").into_iter();
     let lines = processes.filter_map(|pid| fs::read_to_string(format!("/proc/{pid}/cmdline")).ok());
@@ -42,53 +42,53 @@ pub(super) fn an_exec_hangs_up_with_its_client(fixture: &Fixture) {
     fixture.start("box", fixture.request("box", &["sleep", "1000"], |_| {}));
     type Change = fn(&mut ExecRequest);
     let cases: [(&str, Change); 3] = [
-        // A shell, and what it waits for.
+        // Each case runs two processes: a shell and its child.
         ("sleep 500; true", |_| {}),
         ("sleep 500; cat", |request| request.stdin = true),
         ("sleep 500; true", |request| request.terminal = true),
     ];
     for (line, change) in cases {
         let client = begin(fixture, line, change);
-        until("it runs", || executed(fixture) == 2);
+        until("the process is running", || executed(fixture) == 2);
         drop(client);
-        until("it has ended", || executed(fixture) == 0);
+        until("the exec has exited", || executed(fixture) == 0);
     }
-    // It may see to its end, or not mind.
+    // An exec can handle or ignore SIGHUP.
     let marker = |name: &str| fixture.dir.path().join("layers/box/upper/tmp").join(name).exists();
     let line = "trap 'touch /tmp/told; exit' HUP; touch /tmp/one; while :; do sleep 0.05; done";
     let client = begin(fixture, line, |_| {});
-    until("it is prepared", || marker("one"));
+    until("the trap is installed", || marker("one"));
     drop(client);
-    until("it is told", || marker("told"));
+    until("the exec receives SIGHUP", || marker("told"));
     let line = "trap '' HUP; touch /tmp/two; exec sleep 500";
     let (stubborn, reader, writer) = begin(fixture, line, |_| {});
-    until("it is prepared", || marker("two"));
+    until("the trap is installed", || marker("two"));
     drop((reader, writer));
-    // Or be left on purpose.
+    // An explicit detach leaves the exec running.
     let (left, reader, mut writer) =
         begin(fixture, "sleep 500; true", |request| request.terminal = true);
     fixture.tokio.block_on(writer.send(&ConsoleInput::Detach)).unwrap();
     drop((reader, writer));
-    until("both go on", || executed(fixture) == 3);
+    until("both execs are still running", || executed(fixture) == 3);
     for process in [left, stubborn] {
         process.signal(Signal::SIGTERM as i32).unwrap();
     }
-    until("both have ended", || executed(fixture) == 0);
+    until("both execs have exited", || executed(fixture) == 0);
 }
 
 pub(super) fn an_exec_gets_signals(fixture: &Fixture) {
     fixture.start("box", fixture.request("box", &["sleep", "1000"], |_| {}));
-    // Input that it does not read is in nobody's way.
+    // Unread stdin must not block signal delivery.
     let (process, reader, mut writer) =
         begin(fixture, "sleep 500; true", |request| request.stdin = true);
     let flood = ConsoleInput::Data(vec![b'x'; 2 << 20]);
     let flood = fixture.tokio.spawn(async move { writer.send(&flood).await });
-    until("it runs", || executed(fixture) == 2);
+    until("the process is running", || executed(fixture) == 2);
     process.signal(Signal::SIGINT as i32).unwrap();
     let (_, _, code) = fixture.tokio.block_on(read_all(reader));
     assert_eq!((code, executed(fixture)), (130, 0));
     flood.abort();
-    assert!(process.signal(Signal::SIGINT as i32).is_err(), "it has ended");
+    assert!(process.signal(Signal::SIGINT as i32).is_err(), "the exec has exited");
 }
 
 pub(super) fn an_exec_holds_nothing_of_its_container(fixture: &Fixture) {
@@ -104,7 +104,7 @@ pub(super) fn an_exec_holds_nothing_of_its_container(fixture: &Fixture) {
             writer.send(&ConsoleInput::Close).await.unwrap();
             tokio::time::timeout(Duration::from_secs(10), read_all(reader)).await
         })
-        .expect("the end of its input comes though an exec runs");
+        .expect("the container should see EOF on stdin while an exec runs");
     assert_eq!((output.as_str(), code), ("all", 0));
 }
 
@@ -112,21 +112,21 @@ pub(super) fn an_exec_waits_for_its_client(fixture: &Fixture) {
     fixture.start("box", fixture.request("box", &["sleep", "1000"], |_| {}));
     let (_process, reader, _writer) =
         begin(fixture, "head -c 3000000 /dev/zero | tr '\\0' x", |_| {});
-    // Longer than a container would wait.
+    // Longer than the timeout for a slow client attached to a container.
     std::thread::sleep(Duration::from_secs(11));
     let (output, _, code) = fixture.tokio.block_on(read_all(reader));
     assert_eq!((output.len(), code), (3_000_000, 0));
 }
 
-/// Whom a user is takes a while to be looked up in this.
+/// Shell command that inflates /etc/passwd to make user lookups slow.
 const LONG: &str = "yes u:x:5:5::/:/bin/sh | head -c 15000000 >>/etc/passwd";
 
-/// What is to become the command counts as well.
+/// The timeout also covers the setup before the command is executed.
 pub(super) fn an_execs_time_is_limited_from_its_beginning(fixture: &Fixture) {
     let line = format!("{LONG}; touch /tmp/ready; exec sleep 1000");
     fixture.start("box", fixture.request("box", &["sh", "-c", &line], |_| {}));
     let marker = |name: &str| fixture.dir.path().join("layers/box/upper/tmp").join(name).exists();
-    until("it is ready", || marker("ready"));
+    until("the container is ready", || marker("ready"));
     let request = ExecRequest {
         args: ["touch", "/tmp/ran"].map(str::to_owned).to_vec(),
         user: "nobody".to_owned(),
@@ -137,10 +137,11 @@ pub(super) fn an_execs_time_is_limited_from_its_beginning(fixture: &Fixture) {
     assert!(result.timed_out && !marker("ran"), "{result:?}");
 }
 
-/// A process in a container with SYS_PTRACE may take over all that it sees. So nobody who comes into its pid
-/// namespace has more rights than the container at any time, be it by exec or as another container.
+/// A container process with SYS_PTRACE can take over any process it sees. An exec or container that
+/// joins its PID namespace must therefore never have more capabilities than the container, even
+/// briefly.
 pub(super) fn who_comes_has_no_more_rights_than_the_container(fixture: &Fixture) {
-    // The default ones.
+    // a80425fb is the default capability set.
     let line = format!(
         "{LONG}; while :; do grep -h CapPrm /proc/[0-9]*/status 2>/dev/null | \
          grep -v 00000000a80425fb; echo >>/tmp/looks; done"
@@ -148,10 +149,10 @@ pub(super) fn who_comes_has_no_more_rights_than_the_container(fixture: &Fixture)
     fixture.start("box", fixture.request("box", &["sh", "-c", &line], |_| {}));
     let looks = fixture.dir.path().join("layers/box/upper/tmp/looks");
     let looks = || fs::metadata(&looks).map_or(0, |found| found.len());
-    until("it watches", || looks() > 0);
+    until("the capability scan has started", || looks() > 0);
     let request = ExecRequest {
         args: vec!["true".to_owned()],
-        // Who is not there: all of the file is read.
+        // An unknown user forces a read of the whole passwd file.
         user: "12345".to_owned(),
         ..ExecRequest::default()
     };
@@ -162,17 +163,17 @@ pub(super) fn who_comes_has_no_more_rights_than_the_container(fixture: &Fixture)
     request.namespaces.pid = Namespace::Of("box".to_owned());
     fixture.runtime.create("next", request).unwrap();
     let before = looks();
-    until("it has looked at who waits for the word to start", || looks() > before + 1);
+    until("a full scan has run since the second container was created", || looks() > before + 1);
     fixture.runtime.start("next").unwrap();
     assert_eq!(fixture.wait("next").code, 0);
-    // Users have none, which is less.
+    // Non-root processes have no capabilities, which is acceptable.
     let seen = fixture.output("box");
     let more = seen.lines().find(|line| !line.ends_with("0000000000000000"));
     assert_eq!(more, None, "seen: {seen}");
 }
 
-/// Finds what is to become the command of an exec here, and says something in its name, as those in a container can
-/// that has CAP_SYS_PTRACE. Whether there was one.
+/// Finds an exec process that is still in setup and writes a forged message to its status pipe, as
+/// a container with CAP_SYS_PTRACE could. Returns whether the write succeeded.
 fn speak_for_an_exec(dir: &Path, words: &[u8]) -> bool {
     let parent = |pid: i32| {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
@@ -203,16 +204,16 @@ fn speak_for_an_exec(dir: &Path, words: &[u8]) -> bool {
     said
 }
 
-/// Else a container chooses whom on the host the signals of an exec's client reach.
+/// Otherwise a container could choose which host process receives the exec client's signals.
 pub(super) fn nobody_in_the_container_says_which_process_an_exec_is(fixture: &Fixture) {
     let line = format!("{LONG}; touch /tmp/ready; exec sleep 1000");
     fixture.start("box", fixture.request("box", &["sh", "-c", &line], |_| {}));
     let ready = fixture.dir.path().join("layers/box/upper/tmp/ready");
-    until("it is ready", || ready.exists());
+    until("the container is ready", || ready.exists());
     let dir = fixture.dir.path();
     let mut failures = Vec::new();
     std::thread::scope(|scope| {
-        let intruder = scope.spawn(|| until("he speaks", || speak_for_an_exec(dir, b"\x001")));
+        let intruder = scope.spawn(|| until("the forged status is written", || speak_for_an_exec(dir, b"\x001")));
         while !intruder.is_finished() {
             let request = ExecRequest {
                 args: vec!["true".to_owned()],
@@ -221,7 +222,7 @@ pub(super) fn nobody_in_the_container_says_which_process_an_exec_is(fixture: &Fi
                 ..ExecRequest::default()
             };
             match fixture.tokio.block_on(fixture.runtime.exec_attached("box", request)) {
-                Ok((process, ..)) => assert_ne!(process.pid(), 1, "the host's first process"),
+                Ok((process, ..)) => assert_ne!(process.pid(), 1, "the forged host PID 1 was accepted"),
                 Err(error) => failures.push(error),
             }
         }
@@ -229,7 +230,8 @@ pub(super) fn nobody_in_the_container_says_which_process_an_exec_is(fixture: &Fi
     assert!(matches!(failures[..], [RuntimeError::Exec { code: 126, .. }]), "{failures:?}");
 }
 
-/// A container that shares another's processes: it has a terminal, an end, and execs like any other.
+/// A container that joins another container's PID namespace still supports a terminal, exit codes
+/// and execs.
 pub(super) fn a_container_among_anothers_processes_is_whole(fixture: &Fixture) {
     fixture.start("first", fixture.request("first", &["sleep", "1000"], |_| {}));
     for init in [false, true] {
@@ -240,21 +242,22 @@ pub(super) fn a_container_among_anothers_processes_is_whole(fixture: &Fixture) {
         request.init = init;
         let made = fixture.runtime.create("box", request).unwrap().pid;
         let pid = fixture.runtime.start("box").unwrap();
-        assert_ne!(pid, made, "who has set it up stays outside");
+        assert_ne!(pid, made, "the setup process should stay outside the PID namespace");
         let ContainerState::Running { pid: found, .. } = fixture.runtime.state("box").unwrap()
         else {
-            panic!("it runs");
+            panic!("the process is running");
         };
         assert_eq!(found, pid);
-        // The others may take it over: it has no memory that its shim reads.
+        // Other processes in the namespace could take over this one, so it must not share memory
+        // with its shim.
         let memory = fs::read_to_string(format!("/proc/{pid}/maps")).unwrap();
         assert!(!memory.contains("rw-s"), "{memory}");
-        until("it has looked", || fixture.output("box").contains("sleep 1000"));
+        until("ps has printed its output", || fixture.output("box").contains("sleep 1000"));
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
         // Session and terminal (proc_pid_stat(5)).
         let fields: Vec<&str> = stat.rsplit_once(')').unwrap().1.split_whitespace().collect();
-        assert_eq!(fields[3], pid.to_string(), "it leads its session: {stat}");
-        assert_ne!(fields[4], "0", "it has its terminal: {stat}");
+        assert_eq!(fields[3], pid.to_string(), "expected a session leader: {stat}");
+        assert_ne!(fields[4], "0", "expected a controlling terminal: {stat}");
         let (code, output) = exec(fixture, "box", "", "ps | grep -c 'sleep 1000'");
         assert!(code == 0 && output.trim().parse::<u32>().unwrap() >= 2, "{code} {output}");
         fixture.runtime.signal("box", 37).unwrap();
@@ -264,7 +267,8 @@ pub(super) fn a_container_among_anothers_processes_is_whole(fixture: &Fixture) {
     }
 }
 
-/// Until its command begins, a container's first process has all rights; its `--init` has the host's libraries for good.
+/// A container's first process has all capabilities until it executes its command, and an `--init`
+/// process keeps host libraries mapped for its whole life.
 pub(super) fn nobody_comes_among_processes_that_have_the_hosts_rights_or_files(fixture: &Fixture) {
     let mut first = fixture.request("first", &["sleep", "1000"], |_| {});
     first.init = true;
@@ -278,7 +282,7 @@ pub(super) fn nobody_comes_among_processes_that_have_the_hosts_rights_or_files(f
     };
     assert_eq!(visit("SYS_PTRACE").unwrap_err(), "container first is not running");
     fixture.runtime.start("first").unwrap();
-    assert!(visit("CHECKPOINT_RESTORE").unwrap_err().contains("the host's libraries"));
+    assert!(visit("CHECKPOINT_RESTORE").unwrap_err().contains("host libraries"));
     visit("SYS_PTRACE").unwrap();
     for id in ["box", "first"] {
         fixture.runtime.delete(id).unwrap();

@@ -1,4 +1,4 @@
-//! A folder with a busybox root, a runtime on it, and what the tests do with both.
+//! Test fixture: a directory with a busybox rootfs, a runtime, and helpers for both.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ pub(super) struct Fixture {
     pub(super) parent: String,
 }
 
-/// A folder of this fixture's, or of the process that has started this one.
+/// The fixture's directory, either temporary or inherited from the parent process.
 pub(super) enum Folder {
     Own(tempfile::TempDir),
     Given(PathBuf),
@@ -107,7 +107,7 @@ impl Fixture {
         let waited = self.tokio.block_on(async {
             tokio::time::timeout(Duration::from_secs(20), self.runtime.wait(id)).await
         });
-        waited.expect("it ends").unwrap().expect("its end is recorded")
+        waited.expect("container should exit").unwrap().expect("exit status should be recorded")
     }
 
     pub(super) fn output(&self, id: &str) -> String {
@@ -116,7 +116,7 @@ impl Fixture {
         lines.map(|entry| String::from_utf8_lossy(&entry.line).into_owned() + "\n").collect()
     }
 
-    /// Runs a shell line to its end; returns its exit code and output.
+    /// Runs a shell command in a container and returns its exit code and output.
     pub(super) fn sh(&self, line: &str, change: impl FnOnce(&mut CreateRequest)) -> (i32, String) {
         let mut request = self.request("sh", &["sh", "-c", line], |_| {});
         change(&mut request);
@@ -133,7 +133,7 @@ impl Fixture {
         }
         self.runtime.close();
         let groups = cgroups_named(&self.parent);
-        // A shim that has told of the end may take a moment to be gone.
+        // A shim may linger briefly after reporting the exit.
         let deadline = Instant::now() + Duration::from_secs(10);
         while !shims_in(self.dir.path()).is_empty() && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(5));
@@ -176,7 +176,7 @@ pub(super) fn open(dir: &Path, parent: &str) -> Runtime {
 
 pub(super) fn cgroups_named(name: &str) -> Vec<PathBuf> {
     let top = Path::new("/sys/fs/cgroup");
-    // With v2 alone there is one hierarchy, and its root is the folder itself.
+    // On a cgroup v2-only host, this directory is the root of the only hierarchy.
     let roots = fs::read_dir(top).unwrap().map(|entry| entry.unwrap().path());
     roots.chain([top.to_owned()]).map(|root| root.join(name)).filter(|path| path.exists()).collect()
 }
@@ -195,7 +195,7 @@ pub(super) fn shims_in(dir: &Path) -> Vec<u32> {
 pub(super) fn until(what: &str, condition: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(10);
     while !condition() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for: {what}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }

@@ -1,4 +1,4 @@
-//! The kernel's keys (keyrings(7)).
+//! Tests for kernel keyring isolation (keyrings(7)).
 
 use std::path::Path;
 
@@ -7,9 +7,9 @@ use shoal_runtime::{Seccomp, spec};
 use super::fixture::{Fixture, until};
 use super::path_escapes::exec;
 
-/// What one puts on its session's keyring another must not find there.
+/// Keys on one container's session keyring must not be visible to another container.
 pub(super) fn each_container_has_its_own(fixture: &Fixture) {
-    // KEYCTL_GET_KEYRING_ID of KEY_SPEC_SESSION_KEYRING, by the host's perl.
+    // Call KEYCTL_GET_KEYRING_ID on KEY_SPEC_SESSION_KEYRING, using the host's perl.
     let call = format!("print syscall({}, 0, -3, 0)", libc::SYS_keyctl);
     let look = format!("chroot /host perl -e '{call}'; echo");
     let keyrings = ["one", "two"].map(|id| {
@@ -20,10 +20,10 @@ pub(super) fn each_container_has_its_own(fixture: &Fixture) {
         });
         request.seccomp = Seccomp::Unconfined;
         fixture.start(id, request);
-        until("it has looked", || !fixture.output(id).trim().is_empty());
+        until("the keyring ID is printed", || !fixture.output(id).trim().is_empty());
         let own = fixture.output(id);
         assert!(own.trim().parse::<u32>().is_ok(), "{own}");
-        assert_eq!(exec(fixture, id, "", &look).1, own, "an exec has its container's");
+        assert_eq!(exec(fixture, id, "", &look).1, own, "an exec should share its container's keyring");
         own
     });
     assert_ne!(keyrings[0], keyrings[1]);

@@ -1,7 +1,7 @@
-//! Real containers from a busybox root, through the runtime's public face. Has a `main` of its
-//! own: the shims that it starts are copies of this very program.
+//! Integration tests that run real busybox containers through the runtime's public API. A custom
+//! `main` is needed because shims re-execute this binary.
 
-#![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)] // it is all test
+#![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)] // test code
 
 mod apparmor;
 mod busy_host;
@@ -36,7 +36,7 @@ fn main() -> ExitCode {
     if let Some(code) = setup_failures::run_if_asked() {
         return code;
     }
-    // As cargo's own: parts of the names that are run, and after --skip of those that are not.
+    // Filter like `cargo test`: arguments select tests by substring, and --skip excludes them.
     let (mut wanted, mut skipped) = (Vec::new(), Vec::new());
     let mut args = std::env::args().skip(1);
     while let Some(arg) = args.next() {
@@ -48,7 +48,7 @@ fn main() -> ExitCode {
     }
     let has = |option: &str| std::env::args().any(|arg| arg == option);
     if has("--list") {
-        // cargo-nextest asks for those that are ignored, too: none is.
+        // cargo-nextest also lists ignored tests. There are none.
         for (name, _) in TESTS.iter().filter(|_| !has("--ignored")) {
             println!("{name}: test");
         }
@@ -280,7 +280,7 @@ fn a_container_is_alone(fixture: &Fixture) {
     assert!(output.starts_with("pid 1\nboxed\n1\nlo\n"), "{output}");
     assert!(output.contains("wrote"));
     assert!(output.lines().any(|line| line.ends_with(":/") || line.contains("::/")), "{output}");
-    assert!(!fixture.dir.path().join("image/tmp/x").exists(), "it wrote to the image");
+    assert!(!fixture.dir.path().join("image/tmp/x").exists(), "the container modified the image");
     let mount_points = output.lines().filter_map(|line| line.split(' ').nth(4));
     assert!(mount_points.clone().count() > 5, "{output}");
     for point in mount_points.filter(|point| point.starts_with('/')) {
@@ -298,7 +298,8 @@ fn a_container_is_alone(fixture: &Fixture) {
     assert_ne!(fs::read_link(created.netns.path()).unwrap(), own);
 }
 
-/// As another container has it that was sent it. Linux 6.1 takes mounts apart that are not locked; newer ones may not.
+/// Simulates another container that was passed a descriptor for /proc. Linux 6.1 detaches unlocked
+/// mounts on teardown; newer kernels may not.
 fn covers_outlive_their_container(fixture: &Fixture) {
     let request = fixture.request("giver", &["sleep", "1000"], |_| {});
     let pid = fixture.runtime.create("giver", request).unwrap().pid;
@@ -306,7 +307,7 @@ fn covers_outlive_their_container(fixture: &Fixture) {
     let mut unmount = std::process::Command::new("nsenter");
     unmount.args(["-t", &pid.to_string(), "-m", "/bin/busybox", "umount", "/proc/sys"]);
     let said = String::from_utf8(unmount.output().unwrap().stderr).unwrap();
-    assert!(said.contains("Invalid argument"), "it is not locked: {said}");
+    assert!(said.contains("Invalid argument"), "the mount is not locked: {said}");
     fixture.runtime.delete("giver").unwrap();
     let path = format!(
         "/proc/self/fd/{}/sys/kernel/core_pattern",
@@ -412,7 +413,7 @@ fn what_tells_of_the_host_is_hidden(fixture: &Fixture) {
     let files: Vec<&str> = output.lines().filter(|line| !kept.contains(line)).collect();
     assert!(files.is_empty(), "{output}");
     let (_, output) = fixture.sh("find /sys/devices -type f -name 'resource[0-9]'", |_| {});
-    assert_eq!(output, "", "the memory of devices");
+    assert_eq!(output, "", "device memory should be masked");
 }
 
 fn limits_hold(fixture: &Fixture) {
@@ -466,7 +467,7 @@ fn a_new_agent_finds_its_containers(fixture: &Fixture) {
     assert_eq!(second.exec("kept", &go).unwrap().exit_code, 0);
     let exit = fixture.tokio.block_on(second.wait("kept")).unwrap().unwrap();
     assert_eq!(exit.code, 7);
-    until("the shim ends", || shims_in(fixture.dir.path()).is_empty());
+    until("the shim exits", || shims_in(fixture.dir.path()).is_empty());
     let third = open(fixture.dir.path(), &fixture.parent);
     assert_eq!(third.state("kept").unwrap(), ContainerState::Exited(exit));
     third.delete("kept").unwrap();
@@ -495,29 +496,29 @@ fn a_lease_that_is_not_renewed_ends_its_container(fixture: &Fixture) {
     };
     lease(2000);
     fixture.runtime.start("leased").unwrap();
-    // Put off in time, it goes on; nobody has to be there when it runs out.
+    // A timely renewal keeps the container running. Expiry is enforced without the agent.
     lease(60_000);
     let end = lease(500);
     let exit = fixture.wait("leased");
     assert_eq!(exit.signal, Some(Signal::SIGKILL as i32));
-    assert!(shoal_runtime::uptime() >= end, "it ended too early");
+    assert!(shoal_runtime::uptime() >= end, "the container was killed before its lease expired");
     fixture.runtime.delete("leased").unwrap();
 
-    // Also all that is outside its pid namespace, and when its shim hangs.
+    // Expiry also works without a private PID namespace and with a hung shim.
     let mut request = fixture.request("leased", &["sh", "-c", "sleep 1000 & sleep 1000"], |_| {});
     request.namespaces.pid = Namespace::Host;
     fixture.start("leased", request);
     lease(60_000);
     let ContainerState::Running { pid, .. } = fixture.runtime.state("leased").unwrap() else {
-        panic!("it runs");
+        panic!("the container is not running");
     };
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let shim = status.lines().find_map(|line| line.strip_prefix("PPid:\t")).unwrap();
     let shim = nix::unistd::Pid::from_raw(shim.parse().unwrap());
     lease(500);
-    // It may have ended by now, on a busy host.
+    // On a busy host, the shim may already have exited.
     let _ = nix::sys::signal::kill(shim, Signal::SIGSTOP);
-    until("nothing of it runs", || fixture.runtime.processes("leased").is_empty());
+    until("all container processes have exited", || fixture.runtime.processes("leased").is_empty());
     let _ = nix::sys::signal::kill(shim, Signal::SIGCONT);
     assert_eq!(fixture.wait("leased").signal, Some(Signal::SIGKILL as i32));
     fixture.runtime.delete("leased").unwrap();
@@ -528,7 +529,7 @@ fn init_forwards_and_reaps(fixture: &Fixture) {
     let mut request = fixture.request("tini", &["sh", "-c", line], |_| {});
     request.init = true;
     fixture.start("tini", request);
-    until("it runs", || fixture.output("tini").contains("up"));
+    until("the container is running", || fixture.output("tini").contains("up"));
     fixture.runtime.signal("tini", 15).unwrap();
     assert_eq!(fixture.wait("tini").code, 5);
     assert!(fixture.output("tini").contains("told"));
@@ -547,7 +548,7 @@ fn links_in_an_image_lead_nowhere(fixture: &Fixture) {
         options.mounts = vec![bind];
     });
     let created = fixture.runtime.create("trap", request);
-    assert!(!victim.join("inner").exists(), "a mount point was made on the host");
+    assert!(!victim.join("inner").exists(), "a mount point was created on the host");
     drop(created);
 }
 
@@ -584,7 +585,7 @@ fn a_failed_create_leaves_nothing(fixture: &Fixture) {
 }
 
 fn a_shim_sleeps_and_holds_only_its_own(fixture: &Fixture) {
-    // Open in the agent, and passed on to whatever it starts.
+    // Open a descriptor without CLOEXEC, so that child processes inherit it.
     let leaked = fs::File::create(fixture.dir.path().join("leaked")).unwrap();
     nix::fcntl::fcntl(&leaked, nix::fcntl::FcntlArg::F_SETFD(nix::fcntl::FdFlag::empty())).unwrap();
     fixture.start("quiet", fixture.request("quiet", &["sleep", "1000"], |_| {}));
@@ -607,18 +608,18 @@ fn a_shim_sleeps_and_holds_only_its_own(fixture: &Fixture) {
                 "/upper",
                 "/quiet/cgroup.kill",
             ];
-            // That is the container's root, for exports.
+            // The shim keeps the container's rootfs open for exports.
             let is_root = target == "/" && !entry.path().join("proc/self").exists();
-            assert!(is_root || own.iter().any(|kind| target.contains(kind)), "it holds {target}");
+            assert!(is_root || own.iter().any(|kind| target.contains(kind)), "unexpected open file in the shim: {target}");
         }
     }
 }
 
-/// Reads to the end; returns output, errors and exit code.
+/// Reads until the process exits. Returns stdout, stderr and the exit code.
 async fn read_all(mut reader: ConsoleReader) -> (String, String, i32) {
     let (mut output, mut errors) = (Vec::new(), Vec::new());
     loop {
-        match reader.next().await.unwrap().expect("an exit comes before the end") {
+        match reader.next().await.unwrap().expect("stream should end with an exit event") {
             ConsoleEvent::Stdout(bytes) => output.extend(bytes),
             ConsoleEvent::Stderr(bytes) => errors.extend(bytes),
             ConsoleEvent::Exited(exit) => {
@@ -635,7 +636,7 @@ fn streams_are_carried_both_ways(fixture: &Fixture) {
     fixture.runtime.create("cat", request).unwrap();
     let bytes = "0123456789abcdef".repeat(64 << 10);
     let (output, errors, code) = fixture.tokio.block_on(async {
-        // From before the start: nothing is missed.
+        // Attach before starting so that no output is missed.
         let (reader, mut writer) = fixture.runtime.attach("cat", true).await.unwrap();
         let runtime = fixture.runtime.clone();
         tokio::task::spawn_blocking(move || runtime.start("cat").unwrap()).await.unwrap();
@@ -645,7 +646,7 @@ fn streams_are_carried_both_ways(fixture: &Fixture) {
         };
         tokio::join!(read_all(reader), send).0
     });
-    assert!(output == bytes, "a megabyte comes back as it was");
+    assert!(output == bytes, "1 MiB of input should be echoed unchanged");
     assert_eq!((errors.as_str(), code), ("done\n", 4));
     fixture.runtime.delete("cat").unwrap();
 }
@@ -671,7 +672,7 @@ fn a_terminal_is_a_terminal(fixture: &Fixture) {
         assert!(output.contains(part), "{part:?} in {output:?}");
     }
     assert_eq!((errors.as_str(), code), ("", 3));
-    assert!(fixture.output("tty").contains("got hello"), "it is in the log too");
+    assert!(fixture.output("tty").contains("got hello"), "TTY output should also be logged");
 }
 
 fn execs_have_streams_and_terminals(fixture: &Fixture) {
@@ -714,7 +715,7 @@ fn execs_have_streams_and_terminals(fixture: &Fixture) {
     assert_eq!(terminal.0, "24 80\r\nyes\r\n");
     assert!(privileged.0.contains("Seccomp:\t0") && privileged.0.contains("CapEff:\t000001"));
     assert!(matches!(missing, RuntimeError::Exec { code: 127, .. }), "{missing}");
-    // Neither a child in the background nor closed streams keep it.
+    // Neither a background child nor closed streams make an exec hang.
     let collect = |line: &str, timeout_ms| {
         let request = ExecRequest {
             args: ["sh", "-c", line].map(str::to_owned).to_vec(),
@@ -736,27 +737,27 @@ fn a_reader_that_hangs_holds_nothing_up_for_long(fixture: &Fixture) {
     fixture.runtime.create("loud", request).unwrap();
     let (reader, writer) = fixture.tokio.block_on(fixture.runtime.attach("loud", false)).unwrap();
     fixture.runtime.start("loud").unwrap();
-    assert_eq!(fixture.wait("loud").code, 0, "though nobody reads");
-    assert!(fixture.output("loud").contains("end"), "the log has it all");
+    assert_eq!(fixture.wait("loud").code, 0, "the container should exit despite the stalled reader");
+    assert!(fixture.output("loud").contains("end"), "the log should be complete");
     drop((reader, writer));
 }
 
 fn paused_processes_stand_still(fixture: &Fixture) {
     let line = "while true; do echo tick; sleep 0.01; done";
     fixture.start("clock", fixture.request("clock", &["sh", "-c", line], |_| {}));
-    until("it ticks", || fixture.output("clock").contains("tick"));
+    until("the container produces output", || fixture.output("clock").contains("tick"));
     fixture.runtime.pause("clock", true).unwrap();
-    until("it is frozen", || fixture.runtime.is_paused("clock"));
+    until("the container is paused", || fixture.runtime.is_paused("clock"));
     let ticks = || fixture.output("clock").lines().count();
     let before = until_stable(ticks);
     assert_eq!(ticks(), before);
     fixture.runtime.pause("clock", false).unwrap();
-    until("it goes on", || ticks() > before);
+    until("the container resumes", || ticks() > before);
     fixture.runtime.pause("clock", true).unwrap();
     fixture.runtime.delete("clock").unwrap();
 }
 
-/// The value once it no longer changes.
+/// Polls `look` until its value stops changing, and returns the value.
 fn until_stable(look: impl Fn() -> usize) -> usize {
     let mut last = look();
     loop {
@@ -774,7 +775,7 @@ fn namespaces_are_shared_where_asked(fixture: &Fixture) {
         fs::read_link(format!("/proc/{pid}/ns/{kind}")).unwrap().to_string_lossy().into_owned()
     };
     let ContainerState::Running { pid, .. } = fixture.runtime.state("first").unwrap() else {
-        panic!("it runs");
+        panic!("the container is not running");
     };
     let first = pid.to_string();
     let line = "for kind in net pid ipc uts cgroup mnt; do readlink /proc/self/ns/$kind; done";
@@ -823,6 +824,6 @@ fn many_at_once(fixture: &Fixture) {
             .filter(|line| line.starts_with("Private_"))
             .filter_map(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok())
             .sum();
-        println!("a shim holds {private} kB of its own");
+        println!("shim private memory: {private} kB");
     }
 }

@@ -1,4 +1,5 @@
-//! Ways out of a container that lead over paths and open files, as each was found in some engine.
+//! Regression tests for container escapes through paths and file descriptors that have affected
+//! other container engines.
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, symlink};
@@ -13,7 +14,8 @@ use super::fixture::{Fixture, until};
 
 const SECRET: &str = "of the host's";
 
-/// A file of the host's, as a path from any folder on.
+/// Creates a secret file on the host and returns a relative path that reaches it from any host
+/// directory.
 fn secret(fixture: &Fixture) -> String {
     let path = fixture.dir.path().join("secret");
     fs::write(&path, SECRET).unwrap();
@@ -36,15 +38,15 @@ pub(super) fn exec(fixture: &Fixture, id: &str, cwd: &str, line: &str) -> (i32, 
     (result.exit_code, String::from_utf8_lossy(&result.output).into_owned())
 }
 
-/// What a container that can't be made, or can't start, says.
+/// Returns the error message of a container that is expected to fail to be created or started.
 fn refusal(fixture: &Fixture, request: CreateRequest) -> String {
     let made = fixture.runtime.create("refused", request);
     let error = made.and_then(|_| fixture.runtime.start("refused"));
     let _ = fixture.runtime.delete("refused");
-    error.expect_err("it is refused").to_string()
+    error.expect_err("the container should be rejected").to_string()
 }
 
-/// CVE-2024-21626: a working directory that is a descriptor of the host's.
+/// CVE-2024-21626: the working directory refers to a leaked host file descriptor.
 pub(super) fn no_descriptor_of_the_host_is_a_working_directory(fixture: &Fixture) {
     let line = format!("cat {}", secret(fixture));
     let image = fixture.dir.path().join("image");
@@ -62,7 +64,7 @@ pub(super) fn no_descriptor_of_the_host_is_a_working_directory(fixture: &Fixture
             assert!(refusal(fixture, request).contains("working directory"));
         }
     }
-    // As a container has it that sees the host's processes.
+    // In the host's PID namespace, /proc/1/root is the host's root directory.
     let mut request = fixture.request("host", &["sleep", "1000"], |_| {});
     request.namespaces.pid = Namespace::Host;
     fixture.start("host", request);
@@ -76,9 +78,9 @@ pub(super) fn only_a_containers_own_folder_is_made(fixture: &Fixture) {
         options.read_only = true;
     });
     fixture.start("box", request);
-    until("it is there", || fixture.output("box") == "/new/folder\n");
+    until("the working directory is printed", || fixture.output("box") == "/new/folder\n");
     let (code, output) = exec(fixture, "box", "/nowhere", "pwd");
-    assert!(code == 126 && output.contains("no such folder"), "{code} {output}");
+    assert!(code == 126 && output.contains("no such directory"), "{code} {output}");
     assert_eq!(exec(fixture, "box", "relative", "pwd").0, 126);
     assert_eq!(
         exec(fixture, "box", "", "pwd; ls /nowhere"),
@@ -86,17 +88,17 @@ pub(super) fn only_a_containers_own_folder_is_made(fixture: &Fixture) {
     );
 }
 
-/// What init has open while it waits for the word to start, and what an exec's command has.
+/// Checks that neither a created container's init nor an exec process holds a host file open.
 pub(super) fn what_is_open_is_the_containers(fixture: &Fixture) {
     let created = fixture.runtime.create("box", fixture.request("box", &["sleep", "1000"], |_| {}));
     let pid = created.unwrap().pid;
     for entry in fs::read_dir(format!("/proc/{pid}/fd")).unwrap().flatten() {
         let target = fs::read_link(entry.path()).unwrap().display().to_string();
         let harmless = ["pipe:", "socket:", "/dev/null"].iter().any(|own| target.starts_with(own));
-        assert!(harmless, "it holds {target}");
+        assert!(harmless, "unexpected open file in init: {target}");
     }
     fixture.runtime.start("box").unwrap();
-    // By its standard input a container could change the rights of the host's /dev/null.
+    // A container could use its stdin to change the mode of the host's /dev/null.
     let rights = || fs::metadata("/dev/null").unwrap().mode() & 0o7777;
     let before = rights();
     exec(fixture, "box", "", "busybox chmod 1666 /proc/self/fd/0");
@@ -106,30 +108,30 @@ pub(super) fn what_is_open_is_the_containers(fixture: &Fixture) {
     assert_eq!(after, before, "the host's /dev/null has changed");
 }
 
-/// CVE-2019-5736 and what is near it: the program that sets containers up is in their reach as
-/// /proc/1/exe, and stays as it is.
+/// CVE-2019-5736 and related attacks: a container can reach the runtime binary as /proc/1/exe but
+/// must not be able to modify it.
 pub(super) fn the_runtimes_program_stays_as_it_is(fixture: &Fixture) {
     let line = "busybox chmod 0 /proc/1/exe; (: > /proc/1/exe); echo done; sleep 1000";
     let mut request = fixture.request("box", &["sh", "-c", line], |_| {});
     request.init = true;
     let pid = fixture.runtime.create("box", request).unwrap().pid;
     fixture.runtime.start("box").unwrap();
-    until("it has tried", || fixture.output("box").contains("done"));
-    // An access list with no rights for anybody (acl(5)): it takes them away past what a seal forbids.
+    until("the attack has run", || fixture.output("box").contains("done"));
+    // An ACL that grants nothing (acl(5)) would clear the permissions despite file seals.
     let entry = |tag: u8| [tag, 0, 0, 0, 0xff, 0xff, 0xff, 0xff];
     let list = [&[2, 0, 0, 0][..], &entry(1), &entry(4), &entry(0x20)].concat();
     let program = format!("/proc/{pid}/exe");
     let flags = rustix::fs::XattrFlags::empty();
     let set = rustix::fs::setxattr(program, "system.posix_acl_access", &list, flags);
     assert_eq!(set, Err(rustix::io::Errno::ROFS));
-    // More than stand by.
+    // Start more containers than there are standby shims.
     for number in 0..4 {
         let id = format!("next{number}");
         fixture.start(&id, fixture.request(&id, &["sleep", "1000"], |_| {}));
     }
 }
 
-/// CVE-2019-19921, CVE-2023-27561: an image's links decide where the kernel's files are mounted.
+/// CVE-2019-19921, CVE-2023-27561: symlinks in the image redirect the /proc, /sys or /dev mount.
 pub(super) fn the_kernels_folders_are_reached_by_no_link(fixture: &Fixture) {
     let image = fixture.dir.path().join("image");
     fs::create_dir(image.join("elsewhere")).unwrap();
@@ -141,7 +143,7 @@ pub(super) fn the_kernels_folders_are_reached_by_no_link(fixture: &Fixture) {
     }
 }
 
-/// CVE-2019-16884: with something else at /proc, what the runtime writes there has no effect.
+/// CVE-2019-16884: a mount over /proc makes the runtime's writes there ineffective.
 pub(super) fn nothing_is_mounted_over_procfs(fixture: &Fixture) {
     let folder = fixture.dir.path().join("folder");
     fs::create_dir(&folder).unwrap();
@@ -159,7 +161,8 @@ pub(super) fn nothing_is_mounted_over_procfs(fixture: &Fixture) {
             assert!(words.contains(target), "{words}");
         }
     }
-    // What tells of the host's size may be replaced (lxcfs), and the host's procfs be given.
+    // Overriding resource information files (lxcfs) and bind-mounting the host's procfs are
+    // allowed.
     fixture.start("refused", with("bind", &file, "/proc/uptime"));
     fixture.wait("refused");
     assert_eq!(fixture.output("refused"), "replaced\n");
@@ -168,7 +171,7 @@ pub(super) fn nothing_is_mounted_over_procfs(fixture: &Fixture) {
     assert_eq!(fixture.wait("refused").code, 0);
 }
 
-/// CVE-2025-31133: files are hidden by a /dev/null that an image or a volume has made.
+/// CVE-2025-31133: paths are masked with a fake /dev/null from an image or volume.
 pub(super) fn files_are_hidden_by_the_null_device_alone(fixture: &Fixture) {
     let volume = fixture.dir.path().join("volume");
     fs::create_dir(&volume).unwrap();
@@ -183,7 +186,7 @@ pub(super) fn files_are_hidden_by_the_null_device_alone(fixture: &Fixture) {
     assert!(refusal(fixture, request()).contains("/dev/null"));
 }
 
-/// CVE-2025-52565: the container's terminal is mounted at /dev/console, and nowhere that a link of a volume's leads.
+/// CVE-2025-52565: a symlink in a volume must not redirect the /dev/console mount.
 pub(super) fn the_console_is_reached_by_no_link(fixture: &Fixture) {
     let volume = fixture.dir.path().join("volume");
     fs::create_dir(&volume).unwrap();
@@ -208,7 +211,7 @@ pub(super) fn the_console_is_reached_by_no_link(fixture: &Fixture) {
     assert!(shown.contains(" - devpts "), "{shown}");
 }
 
-/// An exec reads files that the container may have replaced by others without an end.
+/// Exec reads files that the container may have replaced with FIFOs or endless devices.
 pub(super) fn execs_are_held_up_by_no_file(fixture: &Fixture) {
     fixture.start("box", fixture.request("box", &["sleep", "1000"], |_| {}));
     let line = "cd /etc; rm passwd group; busybox mkfifo passwd; busybox ln -s /dev/zero group; \
@@ -256,14 +259,14 @@ pub(super) fn mounts_propagate_as_asked(fixture: &Fixture) {
     for id in ["rprivate", "rslave", "rshared"] {
         fixture.runtime.delete(id).unwrap();
     }
-    // As an image's VOLUME is, or a secret.
+    // A nested mount, as created for an image's VOLUME or a secret.
     let nested = fixture.request("nested", &["true"], |options: &mut ContainerOptions| {
         let outer = spec::mount("bind", &shared, Path::new("/data"), &["rbind", "ro", "rshared"]);
         let inner = spec::mount("tmpfs", Path::new("tmpfs"), Path::new("/data/later"), &[]);
         options.mounts = vec![outer.unwrap(), inner.unwrap()];
     });
     let refused = fixture.runtime.create("nested", nested).map(drop);
-    // As what is hidden in /sys is.
+    // A shared mount at a masked path in /sys.
     let masked = fixture.request("masked", &["true"], |options: &mut ContainerOptions| {
         options.mounts = vec![
             spec::mount("bind", &shared, Path::new("/sys/firmware"), &["rbind", "rshared"])
@@ -275,12 +278,12 @@ pub(super) fn mounts_propagate_as_asked(fixture: &Fixture) {
     let is_covered = !shared.join("later/mark").exists();
     umount2(&shared, MntFlags::MNT_DETACH).unwrap();
     assert!(!is_covered && refused.unwrap_err().to_string().contains("within a shared mount"));
-    assert_eq!(seen, [false, true, true], "the host's mounts");
+    assert_eq!(seen, [false, true, true], "propagation from host to containers");
     assert_eq!((slaves, peers), (0, 0));
-    assert_eq!(found, ["shared"], "the containers' mounts");
+    assert_eq!(found, ["shared"], "propagation from containers to host");
 }
 
-/// As in Docker: its file is made by whoever needs it, and only CAP_NET_ADMIN makes use of it.
+/// As in Docker, any container may create /dev/net/tun, but using it requires CAP_NET_ADMIN.
 pub(super) fn tunnels_can_be_made(fixture: &Fixture) {
     let line =
         "busybox mkdir -p /dev/net && mknod /dev/net/tun c 10 200 && : < /dev/net/tun; echo $?";
@@ -290,7 +293,8 @@ pub(super) fn tunnels_can_be_made(fixture: &Fixture) {
     assert_eq!(fixture.sh(line, |_| {}).1, "0\n");
 }
 
-/// Nothing else: a login of the host's may open what is in a container's files.
+/// mknod is limited to allowed devices, because a local user on the host could open a device node
+/// in the container's files.
 pub(super) fn what_can_be_opened_can_be_made(fixture: &Fixture) {
     let line = "mknod /tmp/null c 1 3 && : >/tmp/null && echo null; mknod /tmp/disk b 7 0 && echo disk; \
                 mknod /tmp/log c 1 11 && echo log";
@@ -306,11 +310,12 @@ pub(super) fn what_can_be_opened_can_be_made(fixture: &Fixture) {
         ["null", "disk", "log"].into_iter().filter(is_told).collect::<Vec<_>>()
     };
     assert_eq!(made("makes", &[]), ["null"]);
-    // Whoever may only read a disk has to make it first, too.
+    // A read-only device rule also permits creating the node.
     assert_eq!(made("reads", &["b 7:* r"]), ["null", "disk"]);
 }
 
-/// Another container that has the same volume puts links to the host where devices have just been made.
+/// Another container that shares the volume races to replace new device nodes with symlinks to a
+/// host file.
 pub(super) fn devices_in_a_volume_lead_to_no_file_of_the_hosts(fixture: &Fixture) {
     secret(fixture);
     let secret = fixture.dir.path().join("secret");
@@ -347,7 +352,7 @@ pub(super) fn devices_in_a_volume_lead_to_no_file_of_the_hosts(fixture: &Fixture
                 options.mounts.push(mount);
                 options.devices.clone_from(&devices);
             });
-            // Refused or not.
+            // Creation may succeed or fail.
             let _ = fixture.runtime.create("box", request);
             over.store(true, Ordering::Relaxed);
         });
@@ -357,10 +362,10 @@ pub(super) fn devices_in_a_volume_lead_to_no_file_of_the_hosts(fixture: &Fixture
         }
     }
     let rights = fs::metadata(&secret).unwrap().mode() & 0o777;
-    assert_eq!(rights, 0o600, "the host's file has other rights");
+    assert_eq!(rights, 0o600, "the mode of the host file changed");
 }
 
-/// The root of a container's processes is theirs to choose, and so is what a path means there.
+/// A container process can chroot, so /dev/shm must not be resolved through its root directory.
 pub(super) fn shared_memory_is_found_without_its_processes(fixture: &Fixture) {
     let host = fixture.dir.path().join("host");
     fs::create_dir(&host).unwrap();
@@ -372,23 +377,24 @@ pub(super) fn shared_memory_is_found_without_its_processes(fixture: &Fixture) {
     fixture.start("first", fixture.request("first", &["sh", "-c", &line], |_| {}));
     let pid = fixture.runtime.processes("first")[0];
     let root = || fs::read_link(format!("/proc/{pid}/root")).unwrap();
-    until("it has another root", || root().ends_with("r"));
+    until("the process has called chroot", || root().ends_with("r"));
     let (code, output) = fixture.sh("ls /dev/shm; touch /dev/shm/marker", |request| {
         request.namespaces.ipc = Namespace::Of("first".to_owned());
     });
     assert_eq!((code, output.as_str()), (0, "own\n"));
     assert_eq!(exec(fixture, "first", "", "ls /dev/shm").1, "marker\nown\n");
-    assert_eq!(fs::read_dir(&host).unwrap().count(), 0, "it was written to the host");
+    assert_eq!(fs::read_dir(&host).unwrap().count(), 0, "a file was written to the host");
 }
 
-/// What copies a container's files is under no device rules of its; a file may become a device meanwhile.
+/// The archive process is not subject to the container's device rules, and a file can be swapped
+/// for a device during a copy.
 pub(super) fn no_device_opens_for_what_copies_files(fixture: &Fixture) {
     let request = fixture.request("box", &["sleep", "1000"], |_| {});
     let rootfs = request.rootfs.clone();
     fixture.start("box", request);
     assert_eq!(exec(fixture, "box", "", "mknod /tmp/device c 1 3").0, 0);
     let archive = Archive::Pack { path: "/".into(), follow: false };
-    // It waits for somebody to read.
+    // The archive process blocks because its output is never read.
     let stopped = || Err("it runs".to_owned());
     let origins = shoal_runtime::Origins::default();
     let started = fixture.runtime.archive("box", &rootfs, stopped, &archive, &origins);
@@ -401,16 +407,17 @@ pub(super) fn no_device_opens_for_what_copies_files(fixture: &Fixture) {
         })
     };
     let device = || find().unwrap().join("root/tmp/device");
-    until("it is in the container", || find().is_some() && device().exists());
-    // It has the container's own view for a moment, before it looks at any file.
+    until("the archive process has entered the container", || find().is_some() && device().exists());
+    // The process briefly uses the container's unrestricted mounts before it reads any file.
     let is_denied = |error: std::io::Error| error.kind() == std::io::ErrorKind::PermissionDenied;
-    until("no device opens", || fs::File::open(device()).is_err_and(is_denied));
+    until("opening the device is denied", || fs::File::open(device()).is_err_and(is_denied));
 }
 
-/// Of what procfs has besides the processes there is one for all: `chmod` in a container would count on the host.
+/// Procfs entries other than process directories are global, so `chmod` in a container would affect
+/// the host.
 pub(super) fn the_hosts_files_keep_their_rights(fixture: &Fixture) {
     fixture.start("box", fixture.request("box", &["sleep", "1000"], |_| {}));
-    // The rights that it has already: where that can be done, nothing is changed.
+    // Set each file's current mode, so that nothing changes even if chmod succeeds.
     let line = "for f in /proc/[!0-9]*; do [ -L $f ] || { chmod $(stat -c %a $f) $f 2>/dev/null && \
                 echo $f; }; done; cat /proc/uptime >/dev/null && echo 7 >/proc/self/oom_score_adj";
     assert_eq!(exec(fixture, "box", "/", line), (0, String::new()));

@@ -1,5 +1,5 @@
-//! Each step of a container's set-up is made to fail, one after the other, from outside: strace
-//! returns an error instead of the system call's result. After every one, nothing may remain.
+//! Fault injection for container setup. strace makes each setup system call fail in turn, and the
+//! tests verify that nothing is left behind.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -11,13 +11,13 @@ use shoal_runtime::{IdRange, Namespace, Namespaces};
 use super::BUSYBOX;
 use super::fixture::{Fixture, cgroups_named, open, shims_in, until};
 
-/// How this program is told to make one container and end.
+/// Argument that makes this binary run a single container and exit.
 const ONE: &str = "--one-container";
 const ID: &str = "one";
 const TRACE: &str = "trace";
 
-/// What set-up is made of. Calls that cleaning up needs are left out: when those fail too, things
-/// do remain.
+/// System calls used during setup. Calls that cleanup depends on are excluded, since failing them
+/// would always leak resources.
 const CALLS: &[&str] = &[
     "mkdir",
     "mkdirat",
@@ -59,7 +59,7 @@ const CALLS: &[&str] = &[
     "ioctl",
 ];
 
-/// Makes, starts and removes one container in the folder, when this process is for that.
+/// Creates, starts and deletes one container if this process was started with [`ONE`].
 pub(super) fn run_if_asked() -> Option<ExitCode> {
     let mut args = std::env::args().skip_while(|arg| arg != ONE).skip(1);
     let (dir, parent, kind) = (args.next()?, args.next()?, args.next()?);
@@ -73,7 +73,7 @@ pub(super) fn run_if_asked() -> Option<ExitCode> {
     if kind == "hosts-cgroups" {
         request.namespaces.cgroup = Namespace::Host;
     }
-    // One of the host's files is protected as the others are.
+    // One read-only path is enough, since all are handled the same way.
     if let Some(mut linux) = request.spec.linux().clone() {
         linux.set_readonly_paths(Some(vec!["/proc/sys".to_owned()]));
         request.spec.set_linux(Some(linux));
@@ -86,7 +86,7 @@ pub(super) fn run_if_asked() -> Option<ExitCode> {
             3
         }
     };
-    // What was made and could not be started is removed by whoever asked for it.
+    // The caller is responsible for deleting a container that failed to start.
     fixture.runtime.delete(ID).unwrap();
     Some(ExitCode::from(code))
 }
@@ -101,12 +101,13 @@ fn lacks_strace() -> bool {
     lacks
 }
 
-/// Another container may have used them up, so that the next one's mounts would not be locked.
+/// Another container could exhaust the user namespace limit to keep the next container's mounts
+/// from being locked.
 pub(super) fn none_starts_while_user_namespaces_are_used_up(fixture: &Fixture) {
     if lacks_strace() {
         return;
     }
-    // So the lock's is the first such call of any process.
+    // In the host's cgroup namespace, the first unshare call is the one that locks the mounts.
     let output = traced(fixture, "hosts-cgroups", "unshare", "ENOSPC", 1);
     open(fixture.dir.path(), &parent(fixture)).close();
     let words = String::from_utf8_lossy(&output.stdout);
@@ -129,19 +130,19 @@ pub(super) fn every_failing_step_leaves_nothing(fixture: &Fixture) {
             }
         }
     }
-    // What the traced processes share; those that were ended early have left it.
+    // Remove the parent cgroup that the traced processes left behind.
     open(fixture.dir.path(), &parent(fixture)).close();
     assert!(cgroups_named(&parent(fixture)).is_empty());
     println!("{steps} failures, one at a time");
-    assert!(steps > 100, "only {steps} steps were made to fail");
+    assert!(steps > 100, "only {steps} failures were injected");
 }
 
-/// Of the control groups of the traced processes.
+/// Returns the parent cgroup of the traced containers.
 fn parent(fixture: &Fixture) -> String {
     format!("{}-one", fixture.parent)
 }
 
-/// Makes one container, while the nth such call of each process fails.
+/// Runs one container while failing the `nth` invocation of `call` in each process.
 fn traced(fixture: &Fixture, kind: &str, call: &str, error: &str, nth: u32) -> Output {
     let dir = fixture.dir.path();
     Command::new("timeout")
@@ -155,7 +156,8 @@ fn traced(fixture: &Fixture, kind: &str, call: &str, error: &str, nth: u32) -> O
         .unwrap()
 }
 
-/// Whether there was an nth such call in any of the processes.
+/// Injects one failure and checks for leftovers. Returns whether any process reached the `nth`
+/// invocation of `call`.
 fn fails(fixture: &Fixture, kind: &str, call: &str, nth: u32) -> bool {
     let (dir, parent) = (fixture.dir.path(), parent(fixture));
     let output = traced(fixture, kind, call, "EIO", nth);
@@ -163,12 +165,12 @@ fn fails(fixture: &Fixture, kind: &str, call: &str, nth: u32) -> bool {
     let words = String::from_utf8_lossy(&output.stdout).into_owned()
         + &String::from_utf8_lossy(&output.stderr);
     let step = format!("{kind}: {call} {nth}: {words}");
-    // The traced program itself could not be run: nothing was tried.
+    // The traced binary itself failed to start, so no setup was attempted.
     let nothing_ran = output.status.code().is_none_or(|code| code == 1);
     let injected = traced.contains("(INJECTED)");
     assert!(injected || output.status.success(), "{step}");
     if output.status.code() == Some(3) {
-        assert!(words.len() > "error: \n".len(), "it says why: {step}");
+        assert!(words.len() > "error: \n".len(), "the error message is empty: {step}");
     }
     let what = format!("nothing is left after {step}");
     let run = dir.join("run").join(ID);

@@ -1,4 +1,5 @@
-//! Real-time signals: they have numbers and no names, and images stop by them (`STOPSIGNAL SIGRTMIN+3`).
+//! Tests for real-time signals, which some images use as their stop signal
+//! (`STOPSIGNAL SIGRTMIN+3`).
 
 use shoal_runtime::Namespace;
 
@@ -6,7 +7,7 @@ use super::fixture::{Fixture, until};
 use super::path_escapes::exec;
 
 pub(super) fn those_without_a_name_end_as_others(fixture: &Fixture) {
-    // The first process of a pid namespace is spared what it has no handler for.
+    // Use the host's PID namespace, because PID 1 ignores signals that it has no handler for.
     let mut request = fixture.request("box", &["sleep", "1000"], |_| {});
     request.namespaces.pid = Namespace::Host;
     fixture.start("box", request);
@@ -17,13 +18,13 @@ pub(super) fn those_without_a_name_end_as_others(fixture: &Fixture) {
 }
 
 pub(super) fn those_without_a_name_reach_the_command(fixture: &Fixture) {
-    // Under an init, which outlives a stranger's end by one.
+    // The init process must also survive another process being killed by a real-time signal.
     let line = "trap 'echo told; exit 5' 37; sh -c 'sh -c \"kill -35 \\$\\$\" & sleep 0.1'; \
                 echo up; while :; do sleep 0.05; done";
     let mut request = fixture.request("box", &["sh", "-c", line], |_| {});
     request.init = true;
     fixture.start("box", request);
-    until("it runs", || fixture.output("box").contains("up"));
+    until("the container is running", || fixture.output("box").contains("up"));
     fixture.runtime.signal("box", 37).unwrap();
     assert_eq!(fixture.wait("box").code, 5);
     assert!(fixture.output("box").contains("told"));

@@ -1,6 +1,6 @@
-//! The default filter as programs meet it, 64-bit and 32-bit ones: each makes one system call and
-//! ends with its errno. They are put together here, so that no compiler of 32-bit programs is
-//! needed.
+//! Tests the default seccomp filter with 64-bit and 32-bit binaries. Each binary makes one system
+//! call and exits with its errno. The binaries are assembled here to avoid needing a 32-bit
+//! compiler.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,11 +11,11 @@ use nix::libc;
 
 const EPERM: i32 = libc::EPERM;
 const ENOSYS: i32 = libc::ENOSYS;
-/// No error, or the kernel's own about the arguments.
+/// Marks a call that the filter allows: it succeeds, or the kernel rejects its arguments.
 const REACHED: i32 = 0;
 
 const CALLS: [(&str, u32, u32, i32, i32); 13] = [
-    // name, number in 64 and 32 bits, first argument
+    // Name, 64-bit number, 32-bit number, first argument, expected errno.
     ("getppid", 110, 64, 0, REACHED),
     ("vmsplice", 278, 316, 99, REACHED),
     ("io_pgetevents", 333, 385, 0, REACHED),
@@ -31,10 +31,10 @@ const CALLS: [(&str, u32, u32, i32, i32); 13] = [
     ("newer", 468, 468, 0, ENOSYS),
 ];
 
-/// Runs them in a shell.
+/// Shell script that runs every test binary and prints its exit code.
 pub(super) const ALL: &str = "cd /calls; for call in *; do ./$call; echo $call $?; done";
 
-/// Puts them into an image.
+/// Writes the test binaries into the rootfs at `root`.
 pub(super) fn write(root: &Path) {
     fs::create_dir_all(root.join("calls")).unwrap();
     for (name, wide, narrow, argument, _) in CALLS {
@@ -48,7 +48,7 @@ pub(super) fn write(root: &Path) {
     }
 }
 
-/// Of what [`ALL`] has printed.
+/// Checks the output of [`ALL`] against the expected errnos.
 pub(super) fn check(output: &str) {
     let expected = CALLS
         .map(|(name, .., errno)| [64, 32].map(|bits| (format!("{name}-{bits}bit"), errno)))
@@ -61,7 +61,8 @@ pub(super) fn check(output: &str) {
     assert_eq!(found.len(), expected.len(), "{output}");
     for (name, errno) in expected {
         let code = found[name.as_str()];
-        // 126: the kernel runs no such programs; beyond 128: killed.
+        // Exit code 126 means the kernel cannot execute the binary. Codes above 128 mean a signal
+        // killed it.
         let filtered = [EPERM, ENOSYS, 126].contains(&code) || (129..160).contains(&code);
         assert!(if errno == REACHED { !filtered } else { code == errno }, "{name}: {code}");
     }
@@ -91,7 +92,7 @@ fn narrow_program(number: u32, argument: i32) -> Vec<u8> {
     elf(&code, false)
 }
 
-/// A program of one segment (elf(5)).
+/// Builds an ELF executable with a single segment (elf(5)).
 fn elf(code: &[u8], wide: bool) -> Vec<u8> {
     const BASE: u32 = 0x0040_0000;
     let (header, entry) = if wide { (64u16, 56u16) } else { (52, 32) };
@@ -100,7 +101,7 @@ fn elf(code: &[u8], wide: bool) -> Vec<u8> {
     let machine: u16 = if wide { 62 } else { 3 };
     let mut file = vec![0x7f, b'E', b'L', b'F', if wide { 2 } else { 1 }, 1, 1];
     file.resize(16, 0);
-    // As wide as the machine's addresses are.
+    // Appends a pointer-sized field.
     let word = |file: &mut Vec<u8>, value: u32| {
         file.extend(value.to_le_bytes());
         file.extend(wide.then_some([0; 4]).into_iter().flatten());

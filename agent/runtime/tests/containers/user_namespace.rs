@@ -1,4 +1,4 @@
-//! Containers whose users are none of the host's.
+//! Tests for containers in a user namespace.
 
 use std::fs;
 use std::io::IoSlice;
@@ -35,14 +35,14 @@ pub(super) fn root_is_nobody_outside(fixture: &Fixture) {
     assert!(output.contains("boxed\nlo\n"), "{output}");
     assert!(output.contains("chroot"), "{output}");
     let owned = output.lines().filter(|line| line.contains("    1 0        0  ")).count();
-    assert!(owned >= 2, "its root owns what it makes: {output}");
-    // On disk the owner is the container's own number: the layer serves without the namespace too.
+    assert!(owned >= 2, "container root should own the files it creates: {output}");
+    // Files are stored with container IDs, so the layer also works without a user namespace.
     let made = fixture.dir.path().join("layers/sh/upper/made");
     assert_eq!(fs::metadata(made).unwrap().uid(), 0);
 }
 
-/// Who has the number of its maker has all rights over it, where he has the maker's user namespace, and can use up what
-/// is counted for that number.
+/// A process in the parent namespace with the owner's UID has all capabilities in the user
+/// namespace, and can exhaust the limits charged to that UID.
 #[allow(unsafe_code)]
 pub(super) fn nobody_can_guess_its_owner(fixture: &Fixture) {
     let owners = ["box", "other"].map(|id| {
@@ -52,22 +52,24 @@ pub(super) fn nobody_can_guess_its_owner(fixture: &Fixture) {
         fixture.runtime.start(id).unwrap();
         let namespace = fs::File::open(format!("/proc/{pid}/ns/user")).unwrap();
         let mut owner: libc::uid_t = 0;
-        // SAFETY: NS_GET_OWNER_UID (ioctl_ns(2)) writes one number there.
+        // SAFETY: NS_GET_OWNER_UID (ioctl_ns(2)) writes one uid_t to `owner`.
         let done = unsafe { libc::ioctl(namespace.as_raw_fd(), 0xb704, &raw mut owner) };
         let IdRange { uid: first, count, .. } = IdRange::OWNERS;
         assert!(done == 0 && (first..first + count).contains(&owner), "{owner}");
-        assert!(!(IDS.uid..IDS.uid + IDS.count).contains(&owner), "its root can take {owner}");
+        assert!(!(IDS.uid..IDS.uid + IDS.count).contains(&owner), "owner {owner} is mapped into the container");
         owner
     });
-    // By chance, once in 16 million runs.
+    // Fails by chance once in 16 million runs.
     assert_ne!(owners[0], owners[1]);
 }
 
-/// The kernel counts the descriptors that a user has sent and nobody has taken yet, and lets him send no more.
+/// The kernel limits in-flight file descriptors per user, and another container could exhaust that
+/// limit.
 #[allow(unsafe_code)]
 pub(super) fn a_terminal_comes_whatever_others_have_sent(fixture: &Fixture) {
     let others = thread::spawn(|| {
-        // SAFETY: takes numbers. The system call itself is about this thread alone (setresuid(2), "Notes").
+        // SAFETY: all arguments are integers. The raw system call affects only this thread
+        // (setresuid(2), "Notes").
         let changed = unsafe { libc::syscall(libc::SYS_setresuid, IDS.uid, IDS.uid, IDS.uid) };
         assert_eq!(changed, 0);
         let file = fs::File::open("/dev/null").unwrap();
@@ -94,7 +96,7 @@ pub(super) fn a_terminal_comes_whatever_others_have_sent(fixture: &Fixture) {
 }
 
 pub(super) fn rights_end_at_it(fixture: &Fixture) {
-    // A file of the host's root, given to the container as it is.
+    // Bind-mount a file owned by host root without ID mapping.
     let secret = fixture.dir.path().join("secret");
     fs::write(&secret, "of the host's root").unwrap();
     fs::set_permissions(&secret, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
@@ -107,7 +109,7 @@ pub(super) fn rights_end_at_it(fixture: &Fixture) {
     assert_eq!(fixture.wait("host").code, 1);
     assert!(fixture.output("host").contains("Permission denied"), "{}", fixture.output("host"));
 
-    // With every capability that there is, in its own namespaces alone.
+    // Even the full capability set applies only inside the container's namespaces.
     let all = |request: &mut CreateRequest| {
         remapped(request);
         let all = shoal_runtime::security::capability::set(&["ALL".to_owned()], &[]).unwrap();
@@ -146,10 +148,10 @@ pub(super) fn nothing_is_made_for_it_by_the_hosts_rights(fixture: &Fixture) {
         let _ = fixture.runtime.delete("made");
         done.map_err(|error| error.to_string())
     };
-    assert!(attempt("/data/place", "/").unwrap_err().contains("make it there first"));
+    assert!(attempt("/data/place", "/").unwrap_err().contains("create it on the host first"));
     let _ = attempt("/other", "/data/cwd");
     assert_eq!(fs::read_dir(&host).unwrap().count(), 0);
-    // What it may do itself is done for it.
+    // Directories are created if the container's root user could create them itself.
     chown(&host, Some(IDS.uid), Some(IDS.gid)).unwrap();
     attempt("/data/place", "/data/cwd").unwrap();
     for made in ["place", "cwd"] {
@@ -200,11 +202,11 @@ pub(super) fn execs_are_inside_too(fixture: &Fixture) {
     assert!(output.starts_with("0\n         0 1878982656      65536\n"), "{output}");
     let links: Vec<&str> = output.lines().filter(|line| line.starts_with("user:")).collect();
     assert!(links.len() == 2 && links[0] == links[1], "{output}");
-    assert!(!output.contains("/.."), "its cgroups are its own: {output}");
+    assert!(!output.contains("/.."), "the exec should be in the container's cgroups: {output}");
     let (code, output) = exec(true, "test -t 0 && ls -ln /dev/console");
     assert!(code == 0 && output.contains(" 0 "), "{output}");
     fixture.runtime.signal("long", 9).unwrap();
-    until("it has ended", || {
+    until("the container has exited", || {
         matches!(fixture.runtime.state("long"), Ok(shoal_runtime::ContainerState::Exited(_)))
     });
 }

@@ -1,4 +1,4 @@
-//! A container's writable layer is mounted once at a time, whoever comes for it.
+//! Tests that a container's writable layer is never mounted twice at the same time.
 
 use std::io::Read;
 
@@ -12,7 +12,7 @@ pub(super) fn what_is_being_started_is_copied_by_its_own_view(fixture: &Fixture)
     let request = fixture.request("box", &OWN, |_| {});
     let rootfs = request.rootfs.clone();
     fixture.runtime.create("box", request).unwrap();
-    // As when somebody copies between a container's set-up and its start.
+    // Copy files between container creation and start.
     let archive = Archive::Pack { path: "/etc/passwd".into(), follow: false };
     let stopped = || Err("its layer is mounted already".to_owned());
     let mut copied = String::new();
@@ -30,7 +30,7 @@ pub(super) fn what_is_being_started_is_copied_by_its_own_view(fixture: &Fixture)
     assert_eq!(fixture.wait("box").code, 0, "{}", fixture.output("box"));
 }
 
-/// Somebody has begun to copy into a container that does not run, and sends nothing more.
+/// A client starts copying into a stopped container and then stalls.
 pub(super) fn a_start_waits_for_copies_but_not_for_ever(fixture: &Fixture) {
     let request = fixture.request("box", &OWN, |_| {});
     let rootfs = request.rootfs.clone();

@@ -1,4 +1,4 @@
-//! Takes the unlock key of a manager that is locked.
+//! API for unlocking a locked manager.
 
 use shoal_manager::keys::UnlockKey;
 use shoal_proto::v1::lock_server;
@@ -8,10 +8,10 @@ use tonic::{Request, Response, Status};
 
 use crate::cluster::role::{OwnRole, Role};
 
-/// A key, and where to say whether it is the right one.
+/// An unlock key and a channel for the result.
 pub(crate) type Attempt = (UnlockKey, oneshot::Sender<Result<(), String>>);
 
-/// The service.
+/// The gRPC service that accepts unlock keys.
 pub(crate) struct LockApi {
     role: OwnRole,
     attempts: mpsc::Sender<Attempt>,

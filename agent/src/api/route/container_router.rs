@@ -1,8 +1,8 @@
-//! The containers of the whole cluster by name: a request for a service's container is led on to the node
-//! that has it. Single containers are the node's own, and go before.
+//! Resolves container names across the cluster and forwards each request for a task's container to
+//! its node. Local standalone containers take precedence.
 //!
-//! Every request for a container begins with a message whose first field says which; of the rest
-//! nothing is read here.
+//! Every container request names its target in field 1 of its first message. Only that field is
+//! decoded.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,17 +31,18 @@ use crate::cluster::managers::Managers;
 use crate::cluster::role::{OwnRole, Role, Running};
 use crate::engine::standalone::{SingleError, Singles};
 
-/// Whether a message is compressed, and its length (gRPC over HTTP/2, "Length-Prefixed-Message").
+/// Size of the gRPC message prefix: a compression flag and a length (gRPC over HTTP/2,
+/// "Length-Prefixed-Message").
 const PREFIX: usize = 5;
-/// A request with this header is about a container of this node's, whose mounts another is to have: what another node says
-/// of its own would mean this one's folders.
+/// Request header that restricts the lookup to local containers. Used when copying a container's
+/// mounts, because paths reported by another node would be applied to this host.
 const ONLY_HERE: &str = "shoal-only-here";
-/// The first message of a request: what is sent on comes after it.
+/// Maximum size in bytes of a request's first message, which is buffered. The rest is streamed.
 const MAX_FIRST: usize = 4 << 20;
-/// A container that was restarted is waited for this long.
+/// How long to wait for the replacement of a restarted task.
 const RESTART: Duration = Duration::from_secs(30);
 
-/// Clones share it.
+/// Routes container requests to the right node. Clones share state.
 #[derive(Clone)]
 pub(crate) struct Reach {
     own: Routes,
@@ -51,14 +52,14 @@ pub(crate) struct Reach {
     credentials: watch::Receiver<Option<Credentials>>,
 }
 
-/// The first field of a request, which may be there several times.
+/// Partial view of a request: its first field, which may be repeated.
 #[derive(Clone, PartialEq, Message)]
 struct Names {
     #[prost(string, repeated, tag = "1")]
     names: Vec<String>,
 }
 
-/// The first message of a stream.
+/// Partial view of the first message of a streaming request.
 #[derive(Clone, PartialEq, Message)]
 struct Begin {
     #[prost(message, optional, tag = "1")]
@@ -73,8 +74,8 @@ fn target_names(field: TargetField, message: &[u8]) -> Result<Vec<String>, prost
     })
 }
 
-/// The same message about the containers with those ids. Of a field that is there twice the last counts
-/// (protobuf, "Last One Wins").
+/// Returns the message with its container names replaced by `ids`. For singular fields, appending
+/// is enough (protobuf, "Last One Wins").
 fn with_targets(
     field: TargetField,
     message: &[u8],
@@ -91,13 +92,13 @@ fn with_targets(
     Ok([message, &more].concat())
 }
 
-/// A service's container that is meant.
+/// A task that a container name resolved to.
 struct Found {
     task: Task,
     node_id: NodeId,
-    /// Its node's name.
+    /// Name of the task's node.
     node: String,
-    /// Where that is; none when it is this one.
+    /// Address of the task's node, or `None` if the task is local.
     address: Option<String>,
 }
 
@@ -139,14 +140,15 @@ impl Reach {
                 self.check_here(&names)?;
                 None
             }
-            // Who waits may ask for one that is gone.
+            // A wait request may name a container that was already removed.
             Role::Worker | Role::Locked | Role::Unknown => None,
         };
         if let Some(Found { task, node, address: Some(_), .. }) = &found
             && head.headers.contains_key(ONLY_HERE)
         {
             return Err(Status::failed_precondition(format!(
-                "{}.{} is on node {node}, and so is what it has mounted; \"ctl run --like {0}\" runs there",
+                "{}.{} is on node {node}, so its mounts are not available here; \"ctl run --like \
+                 {0}\" runs there",
                 task.service_name, task.slot
             )));
         }
@@ -161,7 +163,7 @@ impl Reach {
             Some((found, address)) => self.there(found, &address, request).await?,
             None => self.here(request).await,
         };
-        // An answer that has its status at once is an error.
+        // A status in the response headers indicates an error.
         let is_done = !answer.headers().contains_key("grpc-status");
         if let (Role::Manager(manager), Some(found)) = (role, found)
             && method == "RestartContainer"
@@ -172,8 +174,8 @@ impl Reach {
         Ok(answer)
     }
 
-    /// The service's container that is meant, the first of several, which have to be on one node. Their ids
-    /// take the place of their names. None when all are this node's own.
+    /// Replaces task names with IDs and returns the first task, or `None` if no name refers to a
+    /// task. Fails unless all containers are on one node.
     fn find_all(&self, store: &Store, names: &mut [String]) -> Result<Option<Found>, Status> {
         let mut first: Option<Found> = None;
         let mut nodes = BTreeSet::new();
@@ -188,19 +190,19 @@ impl Reach {
         match nodes.len() {
             0 | 1 => Ok(first),
             _ => Err(Status::invalid_argument(
-                "these containers are on several nodes; ask for those of one at a time",
+                "these containers are on several nodes; specify containers from one node at a time",
             )),
         }
     }
 
-    /// A worker knows its own containers alone.
+    /// Checks that all containers are local, because a worker cannot look up others.
     fn check_here(&self, names: &[String]) -> Result<(), Status> {
         for name in names {
             if let Err(SingleError::Missing(name)) = self.singles.target(name) {
                 let managers = self.managers.addresses().join(", ");
                 return Err(Status::not_found(format!(
-                    "no such container on this node: {name}; for those of others ask on a manager \
-                     ({managers})"
+                    "no such container on this node: {name}; for containers on other nodes, run \
+                     this command on a manager ({managers})"
                 ))
                 .with_object(ErrorReason::NotFound, "container", &name));
             }
@@ -223,7 +225,7 @@ impl Reach {
                 ));
             }
             Err(LookupError::Missing { .. }) if self.singles.find(name).is_ok() => return Ok(None),
-            // The beginning of an id.
+            // Try the name as an ID prefix.
             Err(LookupError::Missing { .. }) => match lookup::task(store, name) {
                 Ok(task) => task,
                 Err(_) => return Ok(None),
@@ -266,12 +268,12 @@ impl Reach {
         self.pass_on(address, found.node_id, request, unreachable).await
     }
 
-    /// Whether a node's id is this one's.
+    /// Returns whether `id` is this node's ID.
     pub(crate) fn is_here(&self, id: &str) -> bool {
         id.parse::<NodeId>() == Ok(self.singles.node().id)
     }
 
-    /// Passes a request on to another node, by its id.
+    /// Forwards a request to the node with the given ID.
     pub(crate) async fn to_node(
         &self,
         id: &str,
@@ -280,7 +282,7 @@ impl Reach {
         let Role::Manager(manager) = self.role.now().await else {
             let managers = self.managers.addresses().join(", ");
             return Err(Status::failed_precondition(format!(
-                "only managers reach into other nodes: ask on one ({managers})"
+                "only managers can access other nodes: run this command on a manager ({managers})"
             ))
             .with_reason(ErrorReason::NotManager));
         };
@@ -314,7 +316,7 @@ impl Reach {
         let mut channel = endpoint.map_err(&unreachable)?.connect().await.map_err(&unreachable)?;
         let (mut head, body) = request.into_parts();
         Principal::forward(&mut head);
-        // The path alone: the connection knows where to.
+        // Keep only the path. The channel supplies the scheme and authority.
         let path = head.uri.path().to_owned();
         head.uri = path.parse().map_err(|_| Status::invalid_argument("the request has no path"))?;
         let channel = ServiceExt::<Request<Body>>::ready(&mut channel).await;
@@ -323,7 +325,7 @@ impl Reach {
     }
 }
 
-/// Until the slot has a container again that runs, or that has come to nothing.
+/// Waits until the slot's replacement task is running or has terminated.
 async fn until_back(manager: &Running, before: &Task) {
     let is_next = |task: &Task| {
         task.slot == before.slot
@@ -333,7 +335,7 @@ async fn until_back(manager: &Running, before: &Task) {
             && task.desired <= TaskState::Running
     };
     let is_back = |store: &Store| store.service_tasks(before.service).any(|task| is_next(task));
-    // Whoever looks sees what it waits for.
+    // On timeout, the task's status shows what it is waiting for.
     let _ = tokio::time::timeout(RESTART, manager.until(is_back)).await;
 }
 
@@ -342,7 +344,7 @@ fn prefixed(message: &[u8]) -> Bytes {
     [&[0][..], &length.to_be_bytes(), message].concat().into()
 }
 
-/// The first message, and what has come with it.
+/// Reads the first gRPC message. Also returns any bytes read beyond it.
 async fn first(body: &mut BodyDataStream) -> Result<(Bytes, Bytes), Status> {
     let mut read = BytesMut::new();
     loop {
@@ -374,7 +376,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_led_on_by_id_with_all_else_that_it_says() {
+    fn replaces_names_and_preserves_other_fields() {
         let kill =
             KillContainerRequest { container: "web".to_owned(), signal: "HUP".to_owned(), exec: 7 };
         let message = kill.encode_to_vec();

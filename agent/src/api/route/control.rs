@@ -1,5 +1,5 @@
-//! The control API as this node offers it to people: by the manager that is here, or with a word
-//! about where to ask.
+//! The control API on the local socket. Managers serve it, and other nodes return an error that
+//! names the managers.
 
 use http::{Request, Response};
 use shoal_proto::StatusExt;
@@ -11,7 +11,7 @@ use tower::ServiceExt;
 use crate::cluster::managers::Managers;
 use crate::cluster::role::{OwnRole, Role};
 
-/// Clones share it.
+/// Routes control requests according to the node's role. Clones share state.
 #[derive(Clone)]
 pub(crate) struct Control {
     role: OwnRole,
@@ -33,22 +33,23 @@ impl Control {
             },
             Role::Worker | Role::Unknown if self.managers.is_removed() => refuse(
                 ErrorReason::NodeRemoved,
-                "this node was taken out of the cluster, or the cluster went on without it; to join \
-                 again, start the agent with an empty --data-dir, --join and --token"
+                "this node was removed from the cluster, or the cluster was recovered without \
+                 it; to join again, start the agent with an empty --data-dir, --join and --token"
                     .to_owned(),
             ),
             Role::Worker | Role::Unknown => {
                 let managers = self.managers.addresses().join(", ");
                 refuse(ErrorReason::NotManager, format!(
-                    "this node is a worker: ask on a manager ({managers}), where \"ctl node promote {}\" \
-                     makes a manager of it; images and single containers of this node can be seen to here",
+                    "this node is a worker: run this command on a manager ({managers}), or run \
+                     \"ctl node promote {}\" there to make it a manager; only local images and \
+                     standalone containers can be managed here",
                     self.node
                 ))
             }
             Role::Locked => refuse(
                 ErrorReason::ManagerLocked,
-                "this manager is locked: unlock it with \"ctl cluster unlock\"; the key is shown by \
-                 \"ctl cluster unlock-key\" on a manager that runs"
+                "this manager is locked: unlock it with \"ctl cluster unlock\"; the key is shown \
+                 by \"ctl cluster unlock-key\" on a running manager"
                     .to_owned(),
             ),
         }

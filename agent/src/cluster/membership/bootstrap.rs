@@ -1,4 +1,5 @@
-//! From nothing, from a backup, or from what one manager has left: the first node of a cluster.
+//! Bootstraps the first node of a cluster: from scratch, from a backup, or from a surviving
+//! manager's state.
 
 use std::num::NonZeroU64;
 use std::path::Path;
@@ -20,10 +21,10 @@ use crate::config::Config;
 use crate::host;
 use crate::host::identity::{Identity, random_bits};
 
-/// The number of a group's first member.
+/// Raft ID of a new cluster's first manager.
 const FIRST: NonZeroU64 = NonZeroU64::MIN;
 
-/// Begins a cluster of its own.
+/// Creates a new single-node cluster.
 pub(super) fn found(
     config: &Config,
     folder: &NodeFolder,
@@ -45,7 +46,7 @@ pub(super) fn found(
     settle(folder, &ca, identity.node, &[address.to_owned()], CERTIFICATE_VALIDITY, FIRST)
 }
 
-/// Writes what makes the folder that of a cluster's first manager; the certificate last.
+/// Writes the state of a cluster's first manager. The certificate is written last.
 fn settle(
     folder: &NodeFolder,
     ca: &ClusterCa,
@@ -62,8 +63,8 @@ fn settle(
     Ok(certificate.store(folder.path(), Some(&key))?)
 }
 
-/// Begins with what a backup holds: a cluster of one manager, this host, with all that the other
-/// had. Workers find it when it is where a manager was.
+/// Creates a single-manager cluster from a backup. Workers reconnect if this host has the address
+/// of a former manager.
 pub(super) fn restore(
     config: &Config,
     folder: &NodeFolder,
@@ -78,7 +79,7 @@ pub(super) fn restore(
         cluster: backup.ca.cluster().to_owned(),
     };
     let validity = Settings::of(&backup.store).certificate_validity;
-    // Managers of the lost cluster may come back where this one is: it has none of their numbers.
+    // Use a random Raft ID, because managers of the old cluster may come back and contact this one.
     let raft_id = raft_id(random_bits()?);
     settle(folder, &backup.ca, identity.node, &[address.to_owned()], validity, raft_id)?;
     folder.write_bytes("restore", &bytes)?;
@@ -86,7 +87,7 @@ pub(super) fn restore(
     Ok(identity)
 }
 
-/// What the manager has to write first, when it is not known to have done so.
+/// Returns the bootstrap or restore that still has to be committed, if any.
 pub(super) fn pending(
     config: &Config,
     folder: &NodeFolder,
@@ -112,7 +113,7 @@ pub(super) fn pending(
     Ok(None)
 }
 
-/// Goes on without the other managers.
+/// Prepares to continue as the only manager (`--force-new-cluster`).
 pub(super) fn alone(
     config: &Config,
     identity: &Identity,
@@ -120,7 +121,7 @@ pub(super) fn alone(
     raft_id: NonZeroU64,
     folder: &NodeFolder,
 ) -> anyhow::Result<(Begin, Option<Founding>)> {
-    // Until it is done: a start without the flag goes on with it.
+    // The marker lets an interrupted attempt resume even without the flag.
     folder.go_alone()?;
     let founder = founder(config, identity, address, raft_id);
     Ok((Begin::Alone, Some(Founding { founder, ca: None, alone: true })))
@@ -135,7 +136,7 @@ fn founder(config: &Config, identity: &Identity, address: &str, raft_id: NonZero
     }
 }
 
-/// Flags that make no sense together.
+/// Rejects `--force-new-cluster` on a node that is not in a cluster.
 pub(crate) fn check(config: &Config) -> anyhow::Result<()> {
     if config.force_new_cluster && !Identity::exists(&config.data_dir) {
         bail!(

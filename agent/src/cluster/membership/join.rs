@@ -1,5 +1,5 @@
-//! From a host to a node of a cluster that is there: a certificate for a token, and later for the
-//! old certificate.
+//! Joins an existing cluster by exchanging a token for a node certificate, and renews that
+//! certificate.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ use crate::host::identity::Identity;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Asks the managers, one after the other, until one takes this host.
+/// Tries the managers in order until one admits this node.
 pub(super) async fn join(
     config: &Config,
     folder: &NodeFolder,
@@ -51,7 +51,7 @@ pub(super) async fn join(
                 };
                 issued.keep(folder, None)?;
                 folder.keep_managers(addresses)?;
-                // Last: a join that was cut off has not happened.
+                // Write the identity last, so that an interrupted join has no effect.
                 identity.save(&config.data_dir)?;
                 tracing::info!(node.id = %identity.node, cluster = identity.cluster, "joined");
                 return Ok(identity);
@@ -62,23 +62,23 @@ pub(super) async fn join(
     bail!("can't join the cluster: {}", refusals.join("; "))
 }
 
-/// A certificate as a manager has issued it.
+/// A certificate issued by a manager.
 pub(super) struct Issued {
     pub(super) certificate: NodeCertificate,
-    /// A manager's number.
+    /// Raft ID, if the node is a manager.
     pub(super) raft_id: Option<NonZeroU64>,
-    /// The cluster's where it was issued.
+    /// Cluster epoch of the issuing manager.
     pub(super) epoch: u64,
 }
 
-/// The cluster does not have this node any more, as its managers say.
+/// The managers report that this node was removed from the cluster.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct Removed(String);
 
 impl Issued {
-    /// Writes it, and what goes with its role: what is left of another one goes.
-    /// `key` is the data key that the node has, when it is a manager of another number now.
+    /// Saves the certificate and the state for its role, removing state from the previous role.
+    /// `key` is the existing data key of a manager whose Raft ID changed.
     pub(super) fn keep(&self, folder: &NodeFolder, key: Option<&DataKey>) -> anyhow::Result<()> {
         let Some(raft_id) = self.raft_id else {
             self.certificate.store(folder.path(), None)?;
@@ -99,18 +99,18 @@ async fn ask(
     own_address: &str,
     token: &JoinToken,
 ) -> anyhow::Result<Issued> {
-    // The root is not known yet: whatever is shown is taken, and nothing is said to it.
+    // The root CA is not known yet, so skip verification and send nothing secret.
     let stranger = connect_to_anyone(address).await?;
     let root = NodeCaClient::new(stranger).get_root(GetRootRequest {}).await.map_err(words)?;
     let root = token.root(&root.into_inner().root_pem)?;
-    // From here on only whoever has a certificate of that root is talked to.
+    // From here on, the manager must have a certificate from the verified root CA.
     let channel = connect(address, manager_client(&root)).await?;
     let issued = request(channel, &token.to_string(), name, own_address, None).await?;
     token.root(issued.certificate.roots_pem())?;
     Ok(issued)
 }
 
-/// `cluster` is the one that it has to be of, when that is known.
+/// Requests a certificate. If `cluster` is set, the certificate must belong to that cluster.
 async fn request(
     channel: Channel,
     token: &str,
@@ -134,19 +134,19 @@ async fn request(
     let raft_id = match certificate.identity().role {
         NodeRole::Worker => None,
         NodeRole::Manager => {
-            Some(NonZeroU64::new(answer.raft_id).context("the manager gives no number")?)
+            Some(NonZeroU64::new(answer.raft_id).context("the manager returned no Raft ID")?)
         }
     };
     Ok(Issued { certificate, raft_id, epoch: answer.epoch })
 }
 
-/// A new certificate for the old one.
+/// Requests a new certificate, authenticating with the current one.
 pub(super) async fn renew(address: &str, certificate: &NodeCertificate) -> anyhow::Result<Issued> {
     let channel = connect(address, certificate.client_config()).await?;
     request(channel, "", "", "", Some(&certificate.identity().cluster)).await
 }
 
-/// Without gRPC's code before them.
+/// Converts a gRPC status to an error without the status code prefix.
 fn words(status: tonic::Status) -> anyhow::Error {
     let message = status.message().to_owned();
     match is_removed(&status) {
@@ -157,11 +157,11 @@ fn words(status: tonic::Status) -> anyhow::Error {
 
 async fn connect(address: &str, tls: ClientTlsConfig) -> anyhow::Result<Channel> {
     let endpoint = Dialer::with_timeout(PATIENCE).endpoint(address, tls)?.timeout(PATIENCE);
-    endpoint.connect().await.context("no manager of the cluster answers there")
+    endpoint.connect().await.context("cannot connect to a manager of this cluster")
 }
 
 async fn connect_to_anyone(address: &str) -> anyhow::Result<Channel> {
-    let provider = CryptoProvider::get_default().context("no cryptography is set up")?.clone();
+    let provider = CryptoProvider::get_default().context("no TLS crypto provider is installed")?.clone();
     let mut config = ClientConfig::builder()
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(Anyone(provider)))
@@ -184,10 +184,11 @@ async fn connect_to_anyone(address: &str) -> anyhow::Result<Channel> {
         .timeout(PATIENCE)
         .connect_with_connector(dial)
         .await
-        .context("nothing answers there; is it a manager's --advertise address and port?")
+        .context("cannot connect; check that this is a manager's --advertise address and port")
 }
 
-/// Takes any certificate: for the one question whose answer the token checks.
+/// Verifier that accepts any certificate. Used only to fetch the root CA, which is then checked
+/// against the join token.
 #[derive(Debug)]
 struct Anyone(Arc<CryptoProvider>);
 

@@ -1,5 +1,5 @@
-//! Keeps a node's certificate good and its part in the cluster as the managers want it: renews in
-//! good time, takes new roots, becomes a manager or a worker.
+//! Reconciles the node's certificate and role: renews before expiry, follows root CA rotation, and
+//! handles promotion and demotion.
 
 use std::time::{Duration, SystemTime};
 
@@ -15,16 +15,16 @@ use crate::cluster::managers::Managers;
 use crate::cluster::role::OwnRole;
 use crate::host::identity::random_bits;
 
-/// Between two renewals that are due by age.
+/// Minimum interval between renewals due to certificate age.
 const RETRY: Duration = Duration::from_secs(60);
-/// The clock may be set while a certificate is good.
+/// Interval for rechecking expiry, because the system clock can change.
 const LOOK: Duration = Duration::from_secs(60);
-/// Between two of what managers wait for.
+/// Minimum interval between urgent renewals, such as for a role change.
 const SOON: Duration = Duration::from_secs(1);
-/// All nodes hear of a new root at once: each waits for a part of this.
+/// Maximum random delay after a root CA change, which all nodes learn of at once.
 const SPREAD: Duration = Duration::from_secs(2);
 
-/// What it works with.
+/// The certificate and role reconciler.
 pub(crate) struct Keeper<'a> {
     pub(crate) folder: NodeFolder,
     pub(crate) credentials: Credentials,
@@ -32,19 +32,19 @@ pub(crate) struct Keeper<'a> {
     pub(crate) role: &'a OwnRole,
 }
 
-/// Why there has to be another certificate.
+/// The reason for renewing the certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Reason {
     Age,
     Roots,
     Role,
-    /// The manager at that address says that this node is none any more. What it is there, a
-    /// certificate of the cluster's root shows: whoever can't issue one has no say.
+    /// The manager at this address claims that this node is no longer a manager. The claim counts
+    /// only if it can issue a certificate from the cluster's root CA.
     Dismissal(String),
 }
 
 impl Keeper<'_> {
-    /// Never ends.
+    /// Runs the renewal loop. Never returns.
     pub(crate) async fn run(mut self) {
         let mut standing = self.managers.standing();
         let mut not_before = Instant::now();
@@ -61,13 +61,14 @@ impl Keeper<'_> {
                 }
                 Err(error) => {
                     let error = format!("{error:#}");
-                    tracing::warn!(error, ?reason, "the certificate can't be renewed yet");
+                    tracing::warn!(error, ?reason, "cannot renew the node certificate; will retry");
                 }
                 Ok(()) => {}
             }
-            // Also after one that came: where the clock is wrong it may be due at once again.
+            // Wait even after a success, because a wrong clock can make the new certificate due
+            // immediately.
             match reason {
-                // The manager here signs another as soon as it has read its store.
+                // The local manager can issue a certificate as soon as it has loaded its store.
                 Reason::Age if self.role.raft_id().is_some() && !self.is_good() => {
                     not_before = began + SOON;
                 }
@@ -79,8 +80,8 @@ impl Keeper<'_> {
         }
     }
 
-    /// Waits until there has to be another certificate: not before that time because of its age, at
-    /// once when the managers want one.
+    /// Waits until renewal is needed. Renewal by age waits until `not_before`, while other reasons
+    /// apply immediately.
     async fn until_due(
         &self,
         standing: &mut watch::Receiver<Option<Standing>>,
@@ -101,13 +102,13 @@ impl Keeper<'_> {
             tokio::select! {
                 () = tokio::time::sleep_until(due.min(now + LOOK)) => {}
                 address = self.role.dismissed() => return Reason::Dismissal(address),
-                // The sender lives as long as the managers' addresses.
+                // The sender lives as long as `self.managers`.
                 _ = standing.changed() => {}
             }
         }
     }
 
-    /// Whether others accept this node's certificate.
+    /// Returns whether this node's certificate is currently valid.
     fn is_good(&self) -> bool {
         self.credentials.current().is_good(SystemTime::now())
     }
@@ -127,7 +128,7 @@ impl Keeper<'_> {
         if !certificate.is_good(SystemTime::now())
             && let Some(own) = self.role.issue()
         {
-            // No manager talks to this one; it has all that is needed itself.
+            // Other managers reject the expired certificate, but this manager can issue its own.
             let (raft_id, epoch) = (self.role.raft_id(), self.role.epoch().unwrap_or_default());
             return self.take(Issued { certificate: own, raft_id, epoch }).await;
         }
@@ -140,7 +141,7 @@ impl Keeper<'_> {
             let epoch = self.role.epoch();
             match join::renew(&address, &certificate).await {
                 Ok(issued) if epoch.is_some_and(|own| issued.epoch < own) => {
-                    let what = "it is a manager of before the cluster went on without it";
+                    let what = "this manager is stale: the cluster was recovered without it";
                     last = Some(anyhow::anyhow!(what).context(address));
                 }
                 Ok(issued) => {
@@ -155,22 +156,23 @@ impl Keeper<'_> {
         Err(last.unwrap_or_else(|| anyhow::anyhow!("no manager is known")))
     }
 
-    /// Before anything else is done: whoever has led here so far has no say any more.
+    /// Switches to the recovered cluster's manager. Must come first, so that the old leader is no
+    /// longer followed.
     fn step_down(&self, address: String) -> anyhow::Result<()> {
         tracing::warn!(
             manager = address,
-            "the cluster goes on without this manager, which steps down and works for it; \
-             \"ctl node promote\" over there makes it a manager again"
+            "the cluster was recovered without this manager, which is stepping down to a worker; \
+             run \"ctl node promote\" on a current manager to promote it again"
         );
         self.folder.keep_managers(std::slice::from_ref(&address))?;
         self.managers.go_over_to(address);
         Ok(())
     }
 
-    /// There is nothing to lead or to work for: what it ran runs elsewhere.
+    /// Marks this node as removed and stops its manager. Its tasks have been rescheduled elsewhere.
     async fn leave_for_good(&self, error: &anyhow::Error) {
         if !self.managers.is_removed() {
-            tracing::error!(error = format!("{error:#}"), "this node is out of the cluster");
+            tracing::error!(error = format!("{error:#}"), "this node was removed from the cluster");
         }
         self.managers.note_removed(true);
         self.role.stop_manager().await;
@@ -179,7 +181,7 @@ impl Keeper<'_> {
     async fn take(&mut self, issued: Issued) -> anyhow::Result<()> {
         let role = issued.certificate.identity().role;
         match (self.role.raft_id(), issued.raft_id) {
-            // What an earlier try has left half done is done again.
+            // Finish an interrupted demotion.
             (None, None) if keys::exist(self.folder.path()) => {
                 issued.keep(&self.folder, None)?;
                 self.credentials.replace(issued.certificate);
@@ -192,15 +194,15 @@ impl Keeper<'_> {
             (old, new) => {
                 let key = self.role.data_key().filter(|_| new.is_some());
                 if new.is_none() {
-                    // A manager takes a while to stop, and the node says that it is a worker meanwhile: that has to hold if
-                    // it is killed now.
+                    // Save the worker certificate first. The node reports itself as a worker while
+                    // the manager stops, and that must survive a crash.
                     issued.certificate.store(self.folder.path(), None)?;
                 }
                 if old.is_some() {
                     self.role.stop_manager().await;
                 }
                 issued.keep(&self.folder, key.as_ref())?;
-                tracing::info!(%role, "this node is a {role} from now on");
+                tracing::info!(%role, "this node is now a {role}");
                 self.credentials.replace(issued.certificate);
                 if new.is_some() {
                     self.role.promote(&self.folder, &self.credentials, key).await?;
@@ -211,7 +213,7 @@ impl Keeper<'_> {
     }
 }
 
-/// From 0 to 1.
+/// Returns a random number from 0 to 1.
 fn jitter() -> f64 {
     let bits = random_bits().map_or(0, |bits| bits as u32);
     f64::from(bits) / f64::from(u32::MAX)

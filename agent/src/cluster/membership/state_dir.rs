@@ -1,5 +1,5 @@
-//! The files of a node's membership: `identity` names it and is written last, `node/` holds the
-//! rest, `raft/` is a manager's own.
+//! On-disk membership state. `identity` holds the IDs and is written last, `raft/` holds a
+//! manager's log, and `node/` holds everything else.
 
 use std::fs::{self, DirBuilder};
 use std::io::ErrorKind;
@@ -12,7 +12,7 @@ use shoal_manager::ca::NodeCertificate;
 use shoal_manager::keys;
 use shoal_manager::raft::DataKey;
 
-/// A node's folder.
+/// The directory that stores a node's membership.
 #[derive(Debug, Clone)]
 pub(crate) struct NodeFolder {
     data_dir: PathBuf,
@@ -32,12 +32,12 @@ impl NodeFolder {
         self.data_dir.join("raft")
     }
 
-    /// The root of a cluster that is not known to be founded yet.
+    /// Returns the directory that holds the root CA until the bootstrap has completed.
     pub(crate) fn ca_dir(&self) -> PathBuf {
         self.data_dir.join("ca")
     }
 
-    /// The backup that is not known to be restored yet.
+    /// Returns the file that holds a backup until its restore has completed.
     pub(crate) fn restore_file(&self) -> PathBuf {
         self.path.join("restore")
     }
@@ -55,7 +55,7 @@ impl NodeFolder {
             .with_context(|| format!("{} holds no certificate", self.path.display()))
     }
 
-    /// Where managers were last said to be; none on the first manager of a cluster.
+    /// Returns the last known manager addresses. Empty if none were saved.
     pub(crate) fn managers(&self) -> anyhow::Result<Vec<String>> {
         let file = self.path.join("managers");
         match fs::read_to_string(&file) {
@@ -85,31 +85,31 @@ impl NodeFolder {
         }
     }
 
-    /// Makes the folder ready for a manager of that number that knows nothing yet. What another
-    /// one has left goes.
+    /// Prepares the directory for a new manager with this Raft ID, deleting any previous Raft
+    /// state.
     pub(crate) fn become_manager(&self, raft_id: NonZeroU64) -> anyhow::Result<()> {
         let raft = self.raft_dir();
         remove(fs::remove_dir_all(&raft))?;
         DirBuilder::new()
             .mode(0o700)
             .create(&raft)
-            .with_context(|| format!("can't make {}", raft.display()))?;
+            .with_context(|| format!("cannot create {}", raft.display()))?;
         self.write("raft-id", &format!("{raft_id}\n"))
     }
 
-    /// Takes away what a manager keeps, the key first: from then on the rest is noise.
+    /// Deletes the manager state. The key goes first, which makes the rest undecryptable.
     pub(crate) fn leave_managers(&self) -> anyhow::Result<()> {
         keys::remove(&self.path).context("can't remove the manager's key")?;
         remove(fs::remove_dir_all(self.raft_dir()))?;
         remove(fs::remove_file(self.path.join("raft-id")))
     }
 
-    /// Whether this node has begun a cluster of its own.
+    /// Returns whether this node created its own cluster.
     pub(crate) fn is_founders(&self) -> anyhow::Result<bool> {
         Ok(!self.has_certificate() || self.raft_id()? == Some(NonZeroU64::MIN))
     }
 
-    /// It begins to go on alone.
+    /// Records that `--force-new-cluster` is in progress.
     pub(crate) fn go_alone(&self) -> anyhow::Result<()> {
         self.write("going-alone", "")
     }
@@ -118,7 +118,8 @@ impl NodeFolder {
         self.path.join("going-alone").exists()
     }
 
-    /// It goes on alone: the next start must not throw out those that have joined since.
+    /// Records that `--force-new-cluster` was applied, so that the next start does not evict
+    /// managers that have joined since.
     pub(crate) fn note_alone(&self) -> anyhow::Result<()> {
         self.write("alone", "")
     }
@@ -128,23 +129,24 @@ impl NodeFolder {
     }
 
     pub(crate) fn forget_alone(&self) {
-        // Missing is the rule; what stays makes the next --force-new-cluster do nothing, and say so.
+        // The marker is usually absent. If it remains, the next --force-new-cluster is skipped with
+        // a warning.
         let _ = fs::remove_file(self.path.join("alone"));
     }
 
-    /// The cluster is founded: what it was founded with is in the managers' store.
+    /// Removes the bootstrap files once their content is in the Raft store.
     pub(crate) fn is_founded(&self) {
         let ca = fs::remove_dir_all(self.ca_dir());
         let restore = fs::remove_file(self.restore_file());
         let alone = fs::remove_file(self.path.join("going-alone"));
         for error in [ca, restore, alone].into_iter().filter_map(Result::err) {
             if error.kind() != ErrorKind::NotFound {
-                tracing::warn!(%error, "can't remove what the cluster was founded with");
+                tracing::warn!(%error, "cannot remove the cluster bootstrap files");
             }
         }
     }
 
-    /// All of it or nothing.
+    /// Writes a file atomically.
     pub(crate) fn write(&self, name: &str, text: &str) -> anyhow::Result<()> {
         self.write_bytes(name, text.as_bytes())
     }
@@ -156,11 +158,11 @@ impl NodeFolder {
     }
 }
 
-/// What is not there need not go.
+/// Treats a missing file as successfully removed.
 fn remove(gone: std::io::Result<()>) -> anyhow::Result<()> {
     match gone {
         Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(error).context("can't remove what the manager has kept")
+            Err(error).context("cannot remove the manager's state")
         }
         _ => Ok(()),
     }

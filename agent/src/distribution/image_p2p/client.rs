@@ -1,4 +1,4 @@
-//! Other nodes, asked for parts of images.
+//! Client for fetching image blobs from other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,16 +24,17 @@ use tonic::transport::Channel;
 
 use crate::engine::node::Uplink;
 
-/// A pull waits for a session with the managers only for so long: there is the registry.
+/// How long a pull waits for a manager session before falling back to the registry.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// An answer of theirs takes a millisecond.
+/// Timeout for a request to the managers, which normally takes a millisecond.
 const ANSWER: Duration = Duration::from_secs(2);
-/// What is gone is told by then, or only this node's log has it.
+/// How long to keep trying to report removed images. Afterwards they appear only in this node's
+/// log.
 const TOLD_WITHIN: Duration = Duration::from_secs(60);
-/// Nodes whose connections are kept for the next blob.
+/// Maximum number of cached peer connections.
 const MOST_CHANNELS: usize = 16;
 
-/// The nodes that the managers know.
+/// Finds blobs through the managers and reads them from other nodes.
 pub(crate) struct Neighbours {
     uplink: Arc<Uplink>,
     credentials: watch::Receiver<Option<Credentials>>,
@@ -52,7 +53,7 @@ impl Neighbours {
         self.channels.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A connection that is made with the first request.
+    /// Returns a cached, lazily connected channel to a peer.
     fn channel(&self, peer: &Peer) -> Result<Channel, PeerError> {
         let mut channels = self.lock();
         if let Some((address, channel)) = channels.get(&peer.node)
@@ -105,7 +106,7 @@ impl Neighbours {
             }
             Err(status) if status.code() == Code::NotFound => Err(PeerError::Missing),
             Err(status) => {
-                // The next connection is a new one, with the certificate of that time.
+                // Reconnect next time, using the current certificate.
                 self.lock().remove(&peer.node);
                 Err(PeerError::Failed(status.message().to_owned()))
             }
@@ -145,10 +146,10 @@ impl Peers for Neighbours {
 
     fn ended(&self, blob: &Digest, found: bool) {
         let (uplink, digest) = (Arc::clone(&self.uplink), blob.to_string());
-        // Without one the agent is about to end.
+        // Without a runtime, the agent is shutting down.
         let Ok(runtime) = Handle::try_current() else { return };
         runtime.spawn(async move {
-            // A session that has ended says as much.
+            // Closing a session also ends its searches.
             if let Some(mut leader) = uplink.leader(Duration::ZERO).await {
                 let _ = leader.end_search(EndSearchRequest { digest, found }).await;
             }
@@ -172,7 +173,7 @@ impl Peers for Neighbours {
     }
 }
 
-/// Until a leader has taken it. One that goes may have: twice is better than never.
+/// Reports removed images, retrying until a leader accepts. Delivery is at least once.
 async fn tell(uplink: Arc<Uplink>, request: TellRemovedImagesRequest) {
     let told = async {
         while let Some(mut leader) = uplink.leader(TOLD_WITHIN).await {
@@ -183,6 +184,6 @@ async fn tell(uplink: Arc<Uplink>, request: TellRemovedImagesRequest) {
         }
     };
     if timeout(TOLD_WITHIN, told).await.is_err() {
-        tracing::debug!("no manager hears which images are gone");
+        tracing::debug!("cannot report removed images to a manager");
     }
 }

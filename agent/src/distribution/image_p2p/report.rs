@@ -1,4 +1,4 @@
-//! What a session's manager is told of this node's images.
+//! Reports this node's image inventory to the session's manager.
 
 use std::collections::BTreeSet;
 
@@ -6,19 +6,19 @@ use shoal_core::image::locations::ContentKey;
 use shoal_image::{Digest, ImageStore, Inventory};
 use shoal_proto::v1::ImageReport;
 
-/// What there is, and what has been told of it.
+/// The image inventory and the part of it that has been reported.
 pub(crate) struct Report {
     inventory: Inventory,
     told: BTreeSet<ContentKey>,
 }
 
 impl Report {
-    /// For a manager that has been told nothing.
+    /// Creates a reporter for a new session, to which nothing has been reported.
     pub(crate) fn new(images: &ImageStore) -> Self {
         Self { inventory: images.inventory(), told: BTreeSet::new() }
     }
 
-    /// Waits until there is something to tell. Given up, it has told nothing.
+    /// Waits for the next inventory change. Cancel safe.
     pub(crate) async fn next(&mut self) -> ImageReport {
         loop {
             let images = self.inventory.next().await;

@@ -1,4 +1,4 @@
-//! Parts of this node's images for other nodes.
+//! Serves this node's image blobs to other nodes.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -18,14 +18,15 @@ use tonic::body::Body;
 use tonic::server::NamedService;
 use tower::{Service, ServiceExt};
 
-/// Bytes. It names a digest and a place; room for all that it says it has is set aside before it has come.
+/// Maximum request size in bytes. A request holds only a digest and a range, and its declared
+/// length is allocated up front.
 const LONGEST_REQUEST: usize = 1 << 10;
 /// Maximum number of chunks that are read and sent concurrently.
 const MAX_UPLOADS: usize = 32;
 /// One node's share of [`MAX_UPLOADS`], so that a slow reader cannot block other nodes.
 const MAX_UPLOADS_PER_NODE: usize = 12;
 
-/// Clones share it.
+/// The gRPC service that serves blobs to peers.
 #[derive(Clone)]
 pub(crate) struct Giver {
     images: ImageStore,

@@ -1,4 +1,5 @@
-//! Blobs (distribution-spec 1.1, "Pulling blobs"). They are of no repository: whoever may pull may have all of them.
+//! Blob endpoints (distribution-spec 1.1, "Pulling blobs"). Blobs are not scoped to a repository,
+//! so pull access covers all of them.
 
 use std::io::{Seek as _, SeekFrom};
 
@@ -13,11 +14,12 @@ use super::error::Refusal;
 use super::manifests::CONTENT_DIGEST;
 use super::{Call, whole};
 
-/// Bytes that are read at once.
+/// Read buffer size in bytes.
 const PIECE: usize = 256 << 10;
 
 impl Call<'_> {
-    /// The size of a blob that a manager has, which stays for a while then; none when nobody has it.
+    /// Returns the size of a blob on any manager, or `None` if none has it. Also protects it from
+    /// garbage collection for a while.
     pub(super) async fn size_of(&self, digest: &Digest) -> Result<Option<u64>, Refusal> {
         if let Some(size) = self.shelved(digest).await? {
             return Ok(Some(size));
@@ -27,7 +29,8 @@ impl Call<'_> {
         Ok(length.and_then(|length| length.to_str().ok()?.parse().ok()))
     }
 
-    /// The same of this node alone. What it pushes itself is taken from its images.
+    /// Returns the size of a blob on this node. For local pushes, missing blobs are adopted from
+    /// the node's image store.
     async fn shelved(&self, digest: &Digest) -> Result<Option<u64>, ImageError> {
         let shelf = &self.registry.shared.shelf;
         match shelf.want(digest).await? {
@@ -64,7 +67,7 @@ impl Call<'_> {
             let found = self.elsewhere(Method::GET, digest, range).await;
             return found.ok_or_else(|| Refusal::NoBlob(digest.clone()));
         };
-        // Of nothing there are no parts.
+        // Ignore ranges for an empty blob.
         let range = range.filter(|_| size > 0);
         let wanted = range.and_then(|range| part(range.to_str().ok()?, size));
         let (from, to) = wanted.unwrap_or((0, size));
@@ -82,7 +85,7 @@ impl Call<'_> {
         Ok(answer)
     }
 
-    /// Takes a blob away that no manifest names. Other managers that have it let go of it by themselves.
+    /// Deletes a blob that no manifest references. Other managers garbage collect their copies.
     pub(super) async fn delete_blob(&self, digest: &Digest) -> Result<Response<Body>, Refusal> {
         if self.size_of(digest).await?.is_none() {
             return Err(Refusal::NoBlob(digest.clone()));
@@ -110,7 +113,8 @@ fn some(status: StatusCode, digest: &Digest, length: u64, body: Body) -> Respons
     answer
 }
 
-/// Begin and end of the part that is asked for (RFC 9110, 14.1.2); none when it is all, or several.
+/// Parses a `Range` header into start and end offsets (RFC 9110, 14.1.2). Returns `None` for
+/// invalid or multiple ranges, in which case the whole blob is sent.
 fn part(range: &str, size: u64) -> Option<(u64, u64)> {
     let (first, last) = range.trim().strip_prefix("bytes=")?.split_once('-')?;
     match (first.trim().parse::<u64>(), last.trim()) {
@@ -119,7 +123,7 @@ fn part(range: &str, size: u64) -> Option<(u64, u64)> {
             let end = last.parse::<u64>().ok()?.saturating_add(1);
             (first < end).then_some((first.min(size), end.min(size)))
         }
-        // The last bytes.
+        // Suffix range.
         (Err(_), last) if first.trim().is_empty() => {
             Some((size.saturating_sub(last.parse().ok()?), size))
         }
@@ -132,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_those_that_are_asked_for() {
+    fn parses_range_header() {
         for (range, found) in [
             ("bytes=0-", Some((0, 10))),
             ("bytes=3-4", Some((3, 5))),

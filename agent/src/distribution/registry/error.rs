@@ -1,4 +1,4 @@
-//! What the registry does not do, as clients are told it (distribution-spec 1.1, "Error Codes").
+//! Registry errors and their HTTP responses (distribution-spec 1.1, "Error Codes").
 
 use axum::body::Body;
 use http::header::{CONTENT_TYPE, LOCATION, RANGE, RETRY_AFTER, WWW_AUTHENTICATE};
@@ -8,7 +8,7 @@ use shoal_image::{Digest, DigestError, ImageError, ManifestError, ReferenceError
 
 use super::whole;
 
-/// Before somebody tries again whom the registry has no time for.
+/// `Retry-After` value in seconds when the registry is busy.
 const AGAIN: &str = "5";
 
 #[derive(Debug, thiserror::Error)]
@@ -17,55 +17,56 @@ pub(super) enum Refusal {
     NoLogin,
     #[error("the user name or the password is wrong")]
     WrongLogin,
-    #[error("there were too many wrong passwords; wait a minute")]
+    #[error("too many wrong passwords; try again in a minute")]
     Barred,
-    #[error("too much is being asked at once; try again")]
+    #[error("too many concurrent requests; try again")]
     Busy,
-    #[error("{0} may pull and not push")]
+    #[error("{0} has pull access only and cannot push")]
     PullOnly(String),
-    #[error("there is nothing at {0}")]
+    #[error("unknown path {0}")]
     Path(String),
-    #[error("{0} is not done there")]
+    #[error("method {0} is not allowed for this path")]
     Method(String),
     #[error(transparent)]
     Name(#[from] ReferenceError),
     #[error(transparent)]
     Digest(#[from] DigestError),
-    #[error("an upload ends with the digest of what was sent")]
+    #[error("the digest parameter is required to complete an upload")]
     NoDigest,
-    #[error("what was sent is not what its digest says")]
+    #[error("the uploaded content does not match its digest")]
     OtherContent,
-    #[error("what was sent ended early")]
+    #[error("the request body is incomplete")]
     CutOff,
-    #[error("there is no repository {0}")]
+    #[error("no such repository: {0}")]
     NoRepository(String),
-    #[error("there is no manifest {0}")]
+    #[error("no such manifest: {0}")]
     NoManifest(String),
-    #[error("there is no blob {0}")]
+    #[error("no such blob: {0}")]
     NoBlob(Digest),
-    #[error("the manifest names {0}, which was not pushed")]
+    #[error("the manifest references {0}, which was not pushed")]
     Missing(Digest),
-    #[error("the manifest can't be used: {0}")]
+    #[error("invalid manifest: {0}")]
     Manifest(#[from] ManifestError),
-    #[error("a manifest has {0} bytes at the most")]
+    #[error("the manifest exceeds the limit of {0} bytes")]
     TooLong(usize),
     #[error(
-        "the registry has as many manifests as it can keep; remove some, and run \"ctl registry prune\""
+        "the registry's manifest storage is full; remove some images and run \"ctl registry \
+         prune\""
     )]
     Full,
-    #[error("manifests name the blob {0}")]
+    #[error("blob {0} is referenced by a manifest")]
     InUse(Digest),
-    #[error("there is no such upload; it was given up or has ended")]
+    #[error("no such upload; it has expired or was completed")]
     NoUpload,
-    #[error("the upload goes on after {size} bytes")]
+    #[error("chunk out of order: the upload must resume at byte {size}")]
     OutOfOrder { place: String, size: u64 },
-    #[error("this part of the blob is not there")]
+    #[error("the requested range is outside the blob")]
     Part,
     #[error("the node is not ready; try again")]
     NotReady,
     #[error("no manager can be reached: {0}")]
     Away(String),
-    #[error("the managers: {}", .0.message())]
+    #[error("manager request failed: {}", .0.message())]
     Managers(tonic::Status),
     #[error(transparent)]
     Images(#[from] ImageError),

@@ -1,4 +1,4 @@
-//! Requests that one node has for another, over the connections that nodes have with each other.
+//! Forwards registry requests between nodes over mutual TLS.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -23,33 +23,34 @@ use super::error::Refusal;
 use super::{Caller, Registry, users};
 use crate::cluster::role::Role;
 
-/// Who has asked the node that asks now.
+/// Header with the address of the original client of a forwarded request.
 const FROM: HeaderName = HeaderName::from_static("shoal-registry-from");
-/// Only what the node itself has is wanted.
+/// Header that forbids further forwarding.
 const HERE: HeaderName = HeaderName::from_static("shoal-registry-here");
 const DIALER: Dialer = Dialer {
     connect_timeout: Duration::from_secs(2),
     ..Dialer::with_timeout(Duration::from_secs(5))
 };
-/// Requests of one worker that are answered at a time; further ones wait. Each answer holds a megabyte while it is not read.
+/// Maximum number of concurrent requests per worker. Each unread response holds about a megabyte.
 const WORKERS_EACH: usize = 128;
 
-/// Whether a request is for this node alone. Whoever says so without being a node gets no more by it.
+/// Returns whether a request must not be forwarded. External clients gain nothing by setting the
+/// header.
 pub(super) fn is_for_here(request: &Request<Body>, caller: Caller) -> bool {
     caller != Caller::Own && request.headers().contains_key(HERE)
 }
 
 impl Registry {
-    /// Whether a request at the nodes' port is for the registry.
+    /// Returns whether a request on the node port is for the registry.
     pub(crate) fn expects(path: &str) -> bool {
         path == "/v2" || path.starts_with("/v2/")
     }
 
-    /// Answers another node. One that is no manager any more sends nobody on.
+    /// Handles a request from another node. A demoted manager rejects it rather than forwarding it.
     pub(crate) async fn visit(&self, request: Request<NodeBody>) -> Response<NodeBody> {
         let answer = match (self.visitor(&request), self.shared.role.now().await) {
             (Some((node, caller)), Role::Manager(manager)) => {
-                // One that was taken out may have a certificate that is good still.
+                // A removed node may still have a valid certificate.
                 let role = manager.store().node(node).map(|node| node.present_role());
                 match role {
                     Some(NodeRole::Manager) => self.answer(request.map(Body::new), caller).await,
@@ -67,7 +68,8 @@ impl Registry {
         answer.map(NodeBody::new)
     }
 
-    /// That the cluster's root has signed a certificate, TLS has checked.
+    /// Identifies the calling node and the original client. TLS has already verified the
+    /// certificate against the root CA.
     fn visitor(&self, request: &Request<NodeBody>) -> Option<(NodeId, Caller)> {
         let own = self.shared.credentials.borrow().as_ref()?.current().identity().clone();
         let shown = NodeIdentity::of_peer(request.extensions(), &own.cluster).ok()??;
@@ -78,7 +80,7 @@ impl Registry {
         Some((shown.node, caller))
     }
 
-    /// A worker's part: the managers know names, users and blobs.
+    /// Forwards a request from this worker to a manager.
     pub(super) async fn ask_managers(
         &self,
         mut request: Request<Body>,
@@ -89,11 +91,11 @@ impl Registry {
         headers.remove(FROM);
         headers.remove(HERE);
         if let Caller::Stranger(from, _) = caller {
-            // Without a login it would pass for this node's own.
+            // Without credentials, the request could be mistaken for this node's own.
             login.ok_or(Refusal::NoLogin)?;
             headers.insert(FROM, address(from));
         }
-        let mut why = "none is known".to_owned();
+        let mut why = "no manager address is known".to_owned();
         for address in self.shared.managers.addresses() {
             match self.channel(&address).await {
                 Ok(_) => return self.send(&address, request).await,
@@ -103,7 +105,7 @@ impl Registry {
         Err(Refusal::Away(why))
     }
 
-    /// Has another manager answer in this one's place.
+    /// Forwards a request to the manager at `address`.
     pub(super) async fn pass_on(
         &self,
         address: &str,
@@ -114,7 +116,7 @@ impl Registry {
         self.send(address, request).await
     }
 
-    /// The answer of the first other manager that has a blob.
+    /// Requests a blob from the other managers and returns the first successful response.
     pub(super) async fn ask_others(
         &self,
         store: &Store,
@@ -128,7 +130,7 @@ impl Registry {
         for address in addresses {
             let mut request = Request::new(Body::empty());
             *request.method_mut() = method.clone();
-            // A repository's name has to be there; blobs are of none.
+            // The path requires a repository name, although blobs are not scoped to one.
             *request.uri_mut() = format!("/v2/any/blobs/{digest}").parse().ok()?;
             request.headers_mut().insert(HERE, HeaderValue::from_static("1"));
             if let Some(range) = range {
@@ -138,7 +140,7 @@ impl Registry {
                 Ok(answer) if answer.status().is_success() => return Some(answer),
                 Ok(_) => {}
                 Err(refusal) => {
-                    tracing::debug!(address, %refusal, "a manager is not asked for a blob")
+                    tracing::debug!(address, %refusal, "cannot request the blob from this manager")
                 }
             }
         }
@@ -147,11 +149,12 @@ impl Registry {
 
     async fn send(&self, address: &str, request: Request<Body>) -> Result<Response<Body>, Refusal> {
         let (mut head, body) = request.into_parts();
-        // It goes with this node's certificate, which is all that the managers' other services ask for.
+        // Forward only registry paths. The request carries this node's certificate, which also
+        // authorizes the managers' other services.
         if !Self::expects(head.uri.path()) {
             return Err(Refusal::Path(head.uri.path().chars().take(200).collect()));
         }
-        // The connection knows where to; the rest is of the one that the request came by.
+        // The channel supplies the authority. Drop the incoming connection's hop-by-hop headers.
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
         head.uri = path.parse().map_err(|_| Refusal::Path(String::new()))?;
         head.version = Version::HTTP_2;
@@ -180,7 +183,7 @@ impl Registry {
         self.shared.channels.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A connection to a manager: its certificate has to say that it is one.
+    /// Returns a cached or new connection to a manager, which must present a manager certificate.
     async fn channel(&self, address: &str) -> Result<Channel, Refusal> {
         if let Some(channel) = self.channels().get(address) {
             return Ok(channel.clone());
@@ -198,5 +201,5 @@ impl Registry {
 }
 
 fn address(from: IpAddr) -> HeaderValue {
-    HeaderValue::from_str(&from.to_string()).expect("an address is plain text")
+    HeaderValue::from_str(&from.to_string()).expect("an IP address is a valid header value")
 }

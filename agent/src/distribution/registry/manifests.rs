@@ -1,5 +1,5 @@
-//! Manifests: small, and kept with the names (distribution-spec 1.1, "Pulling manifests", "Pushing Manifests",
-//! "Listing Referrers").
+//! Manifest endpoints (distribution-spec 1.1, "Pulling manifests", "Pushing Manifests", "Listing
+//! Referrers"). Manifests are small and live in the Raft store.
 
 use std::time::Duration;
 
@@ -20,9 +20,9 @@ pub(super) const CONTENT_DIGEST: HeaderName = HeaderName::from_static("docker-co
 const OCI_SUBJECT: HeaderName = HeaderName::from_static("oci-subject");
 const OCI_FILTERS: HeaderName = HeaderName::from_static("oci-filters-applied");
 const INDEX: &str = "application/vnd.oci.image.index.v1+json";
-/// Bytes of all manifests: they are in the memory of each manager.
+/// Maximum total size of all manifests in bytes. Every manager keeps them in memory.
 const ALL_MOST: usize = 128 << 20;
-/// The longest that one may take on its way in.
+/// Timeout for receiving a manifest.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn media_type(manifest: &Payload) -> &str {
@@ -55,7 +55,8 @@ impl Call<'_> {
         Ok(answer)
     }
 
-    /// Takes a manifest in when all that it names is there: from then on it is an image.
+    /// Stores a manifest after checking that everything it references exists. This makes the image
+    /// visible.
     pub(super) async fn put_manifest(
         &self,
         repository: &str,
@@ -96,7 +97,7 @@ impl Call<'_> {
             is_tagged && metadata::manifest(store, repository, &digest).is_some()
         })
         .await;
-        tracing::info!(repository, %digest, user = self.user.name, "the registry has a manifest");
+        tracing::info!(repository, %digest, user = self.user.name, "manifest pushed to the registry");
         let place = format!("/v2/{repository}/manifests/{digest}");
         let subject = outline.subject.as_ref().map(|subject| (OCI_SUBJECT, subject.as_str()));
         let headers = [(LOCATION, place.as_str()), (CONTENT_DIGEST, digest.as_str())];
@@ -123,7 +124,7 @@ impl Call<'_> {
         Ok(())
     }
 
-    /// A tag goes alone; a manifest with all that means it.
+    /// Deletes a tag, or a manifest together with all of its tags.
     pub(super) async fn delete_manifest(
         &self,
         repository: &str,
@@ -154,7 +155,7 @@ impl Call<'_> {
         Ok(whole(StatusCode::ACCEPTED, &[], ""))
     }
 
-    /// The manifests that are about another one, as an index; an empty one when there are none.
+    /// Returns an index of the manifests whose subject is `subject`. The index may be empty.
     pub(super) fn referrers(
         &self,
         repository: &str,

@@ -1,4 +1,5 @@
-//! Names in the managers' store: what is there, and changes of it in the name of whoever asks.
+//! Reads and writes registry tags and manifests in the Raft store. Changes are attributed to the
+//! requesting user.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,12 +22,12 @@ use tonic::{Code, Request, Status};
 use super::error::Refusal;
 use super::{Call, field, json as answer};
 
-/// A change is seen here so soon after the leader has made it, or the manager is in trouble.
+/// How long to wait for a committed change to reach this manager's store.
 const NEWS: Duration = Duration::from_secs(5);
-/// Two that make the same tag at once.
+/// Number of attempts when concurrent pushes create the same tag.
 const TRIES: usize = 3;
 
-/// A manifest of a repository.
+/// Looks up a manifest by repository and digest.
 pub(super) fn manifest<'a>(
     store: &'a Store,
     repository: &str,
@@ -35,13 +36,13 @@ pub(super) fn manifest<'a>(
     store.newest_payload(PayloadKind::Manifest, &format!("{repository}@{digest}"))
 }
 
-/// What a tag means.
+/// Resolves a tag to a manifest digest.
 pub(super) fn tag(store: &Store, repository: &str, tag: &str) -> Option<Digest> {
     let tag = store.newest_payload(PayloadKind::Tag, &format!("{repository}:{tag}"))?;
     std::str::from_utf8(&tag.data).ok()?.parse().ok()
 }
 
-/// The manifests of a repository.
+/// Iterates over the manifests of a repository.
 pub(super) fn manifests<'a>(
     store: &'a Store,
     repository: &str,
@@ -58,7 +59,7 @@ fn tags(store: &Store) -> impl Iterator<Item = (&str, &str)> {
     tags.filter_map(|one| one.spec.name.split_once(':'))
 }
 
-/// The tags of a repository that mean a manifest, with the repository's name.
+/// Returns the `REPOSITORY:TAG` names that point to a manifest.
 pub(super) fn tags_of(store: &Store, repository: &str, digest: &Digest) -> Vec<String> {
     let own = tags(store).filter(|(name, tag)| {
         *name == repository && self::tag(store, name, tag).as_ref() == Some(digest)
@@ -66,7 +67,8 @@ pub(super) fn tags_of(store: &Store, repository: &str, digest: &Digest) -> Vec<S
     own.map(|(name, tag)| format!("{name}:{tag}")).collect()
 }
 
-/// The part of a list that is asked for (`n` and `last`), with what the next part is asked for by.
+/// Returns the page selected by the `n` and `last` parameters, and the `Link` header for the next
+/// page.
 fn part(all: BTreeSet<&str>, request: &HttpRequest<Body>) -> (Vec<String>, Option<String>) {
     let last = field(request, "last").unwrap_or_default();
     let most = field(request, "n").and_then(|text| text.parse().ok()).unwrap_or(usize::MAX);
@@ -101,7 +103,7 @@ impl Call<'_> {
         Ok(listed(json!({"name": repository, "tags": tags}), next))
     }
 
-    /// Keeps a manifest, unless it is there.
+    /// Stores a manifest unless it already exists.
     pub(super) async fn keep_manifest(
         &self,
         name: String,
@@ -119,7 +121,7 @@ impl Call<'_> {
 
     pub(super) async fn keep_tag(&self, name: &str, digest: &Digest) -> Result<(), Refusal> {
         let (kind, data) = (PayloadKind::Tag.into(), digest.to_string().into_bytes());
-        let mut last = Status::aborted("the tag is being changed by others");
+        let mut last = Status::aborted("the tag is being modified concurrently");
         for _ in 0..TRIES {
             let (payload, data) = (name.to_owned(), data.clone());
             let update = UpdatePayloadRequest {
@@ -134,7 +136,7 @@ impl Call<'_> {
             }
             let spec = PayloadSpec { kind, name: name.to_owned(), ..PayloadSpec::default() };
             match self.create(spec, data).await {
-                // Somebody else has just made it.
+                // A concurrent push has just created the tag.
                 Err(status) if status.code() == Code::AlreadyExists => last = status,
                 created => return created.map_err(Refusal::Managers),
             }
@@ -147,7 +149,7 @@ impl Call<'_> {
         self.control().create_payload(self.signed(request)).await.map(drop)
     }
 
-    /// Takes a name away; false when there is none.
+    /// Removes a tag or manifest. Returns `false` if it does not exist.
     pub(super) async fn remove(&self, kind: PayloadKind, name: String) -> Result<bool, Refusal> {
         let request = RemovePayloadRequest { kind: kind.into(), payload: name };
         match self.control().remove_payload(self.signed(request)).await {
@@ -156,7 +158,8 @@ impl Call<'_> {
         }
     }
 
-    /// Whoever has made a change sees it at once, also when another manager leads.
+    /// Waits until a change is visible locally, so that clients of a follower read their own
+    /// writes.
     pub(super) async fn until(&self, is_so: impl Fn(&Store) -> bool) {
         let _ = tokio::time::timeout(NEWS, self.manager.until(is_so)).await;
     }

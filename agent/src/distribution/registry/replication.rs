@@ -1,5 +1,5 @@
-//! Every manager has all blobs of the registry, so that none is lost with a node. Those that no manifest names any
-//! more go.
+//! Replicates all registry blobs to every manager, so that losing a node loses none, and garbage
+//! collects unreferenced blobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -15,16 +15,16 @@ use tokio_stream::StreamExt as _;
 use super::Registry;
 use crate::cluster::role::Role;
 
-/// Between two looks at what there is.
+/// Interval between checks for new manifests.
 const EVERY: Duration = Duration::from_secs(5);
-/// After one that has not found all.
+/// Delay after an incomplete replication or a garbage collection.
 const LATER: Duration = Duration::from_secs(60);
-/// The longest silence of a manager that sends.
+/// Idle timeout while receiving a blob from another manager.
 const SILENCE: Duration = Duration::from_secs(30);
-/// A blob comes before the manifest that names it, and may wait for others that are larger.
+/// How long unreferenced blobs are kept. A push uploads all blobs before its manifest.
 const UNNAMED: Duration = Duration::from_secs(3600);
 
-/// The blobs that manifests name, with one that does.
+/// Returns all referenced blobs, each with one manifest that references it.
 pub(super) fn needed(store: &Store) -> BTreeMap<Digest, PayloadId> {
     let manifests = store.payloads().filter(|one| one.kind() == PayloadKind::Manifest);
     let outlines = manifests.filter_map(|one| Some((one.id, Outline::read(None, &one.data).ok()?)));
@@ -34,7 +34,7 @@ pub(super) fn needed(store: &Store) -> BTreeMap<Digest, PayloadId> {
 }
 
 impl Registry {
-    /// Never ends.
+    /// Runs blob replication and garbage collection. Never returns.
     pub(crate) async fn keep(&self) {
         let began = Instant::now();
         let (mut seen, mut pause) = (None, EVERY);
@@ -47,7 +47,7 @@ impl Registry {
             let manifests = store.payloads().filter(|one| one.kind() == PayloadKind::Manifest);
             let now: BTreeSet<PayloadId> = manifests.map(|one| one.id).collect();
             let is_same = seen.as_ref() == Some(&now);
-            // A manager that has just started, or is cut off, does not know all that there is yet.
+            // A manager that has just started or is partitioned may not know all manifests yet.
             let may_sweep = began.elapsed() > UNNAMED && !is_uploading && store.cluster().is_some();
             if is_same && !may_sweep {
                 continue;
@@ -63,10 +63,10 @@ impl Registry {
                 match self.shared.shelf.sweep(needed.into_keys().collect(), UNNAMED).await {
                     Ok(0) => {}
                     Ok(blobs) => {
-                        tracing::info!(blobs, "the registry's blobs that nothing names are gone")
+                        tracing::info!(blobs, "removed unreferenced registry blobs")
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "the registry's blobs can't be looked through")
+                        tracing::warn!(%error, "cannot garbage collect registry blobs")
                     }
                 }
                 pause = LATER;
@@ -74,7 +74,7 @@ impl Registry {
         }
     }
 
-    /// Fetches what is not here. Returns whether all is.
+    /// Fetches missing blobs from other managers. Returns whether all are now present.
     async fn copy(&self, store: &Store, blobs: impl Iterator<Item = &Digest>) -> bool {
         let mut has_all = true;
         for digest in blobs {
@@ -87,13 +87,13 @@ impl Registry {
                 Err(error) => Err(error),
             };
             match copied {
-                Ok(true) => tracing::debug!(%digest, "a blob of the registry is copied"),
+                Ok(true) => tracing::debug!(%digest, "replicated registry blob"),
                 Ok(false) => {
-                    tracing::debug!(%digest, "no manager that can be reached has a blob of the registry");
+                    tracing::debug!(%digest, "no reachable manager has this registry blob");
                     has_all = false;
                 }
                 Err(error) => {
-                    tracing::warn!(%digest, %error, "a blob of the registry can't be copied");
+                    tracing::warn!(%digest, %error, "cannot replicate registry blob");
                     return false;
                 }
             }
@@ -101,7 +101,7 @@ impl Registry {
         has_all
     }
 
-    /// Returns whether it is what it should be.
+    /// Stores a response body as a blob. Returns whether it was complete and matched the digest.
     async fn take_in(&self, digest: &Digest, answer: Response<Body>) -> Result<bool, ImageError> {
         let mut incoming = self.shared.shelf.receive().await?;
         let mut pieces = answer.into_body().into_data_stream();

@@ -1,26 +1,26 @@
-//! What a request is about (distribution-spec 1.1, "Endpoints"). Pure.
+//! Parses registry request paths (distribution-spec 1.1, "Endpoints").
 
 use shoal_image::{Digest, Reference};
 use shoal_proto::spec::image_name::CLUSTER;
 
 use super::error::Refusal;
 
-/// A repository's name comes first.
+/// A registry endpoint. The first field of a variant is the repository name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Route {
     Root,
-    /// All repositories: Docker's, and no part of the specification.
+    /// The repository list. A Docker extension that is not in the specification.
     Catalog,
     Tags(String),
     Manifest(String, Version),
     Blob(String, Digest),
     Uploads(String),
-    /// With its id.
+    /// An upload session, with its ID.
     Upload(String, String),
     Referrers(String, Digest),
 }
 
-/// Which manifest of a repository.
+/// A manifest reference: a tag or a digest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Version {
     Tag(String),
@@ -28,7 +28,7 @@ pub(super) enum Version {
 }
 
 impl Route {
-    /// Whether the answer has names that the request does not.
+    /// Returns whether the endpoint lists names that the client does not already know.
     pub(super) fn is_list(&self) -> bool {
         matches!(self, Self::Catalog | Self::Tags(_))
     }
@@ -37,7 +37,7 @@ impl Route {
         let nothing = || Refusal::Path(path.chars().take(200).collect());
         let rest = path.strip_prefix("/v2").filter(|rest| rest.is_empty() || rest.starts_with('/'));
         let rest = rest.ok_or_else(nothing)?;
-        // The colon of a digest: some clients write it so.
+        // Some clients percent-encode the colon in a digest.
         let rest = rest.replace("%3A", ":").replace("%3a", ":");
         let parts: Vec<&str> = rest.trim_start_matches('/').split('/').collect();
         Ok(match parts.as_slice() {
@@ -65,7 +65,7 @@ impl Route {
     }
 }
 
-/// The rules are those of images' names.
+/// Joins and validates a repository name by the rules for image references.
 fn repository(parts: &[&str]) -> Result<String, Refusal> {
     let name = parts.join("/");
     let reference: Reference = format!("{CLUSTER}/{name}:x").parse()?;
@@ -84,7 +84,7 @@ mod tests {
     const DIGEST: &str = "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
     #[test]
-    fn paths_are_read_from_their_end() {
+    fn parses_endpoint_paths() {
         let digest: Digest = DIGEST.parse().unwrap();
         let (name, text) = (|| "team/app".to_owned(), str::to_owned);
         for (path, route) in [
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_name_leads_nowhere() {
+    fn rejects_invalid_paths() {
         for path in [
             "/",
             "/v1/",

@@ -1,5 +1,5 @@
-//! Blobs on their way in (distribution-spec 1.1, "Pushing blobs"): whole or in parts, and taken up again where they
-//! broke. Nobody sees one before it is what its digest says. One that is given up goes.
+//! Monolithic, chunked and resumable blob uploads (distribution-spec 1.1, "Pushing blobs"). A blob
+//! becomes visible only after its digest is verified. Abandoned uploads expire.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,22 +20,22 @@ use super::manifests::CONTENT_DIGEST;
 use super::{Call, field, whole};
 
 const UPLOAD_ID: HeaderName = HeaderName::from_static("docker-upload-uuid");
-/// At once.
+/// Maximum number of concurrent uploads.
 const MOST: usize = 256;
-/// The longest silence of whoever sends.
+/// Idle timeout while reading a request body.
 const SILENCE: Duration = Duration::from_secs(60);
-/// How long a request waits for one before it that has not been given up yet.
+/// How long a request waits for an earlier request on the same upload.
 const TURN: Duration = Duration::from_secs(5);
-/// Nobody goes on with an upload that has been left alone for so long.
+/// Idle time after which an upload is discarded.
 const GIVEN_UP: Duration = Duration::from_secs(3600);
 
-/// By their ids.
+/// Active uploads by ID.
 #[derive(Default)]
 pub(super) struct Uploads(Mutex<BTreeMap<String, Arc<Upload>>>);
 
 struct Upload {
     repository: String,
-    /// None once it has ended, or failed.
+    /// The partial blob. `None` once the upload has completed or failed.
     incoming: Arc<tokio::sync::Mutex<Option<Incoming>>>,
     size: AtomicU64,
     used: Mutex<Instant>,
@@ -48,7 +48,7 @@ impl Uploads {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Forgets those that are given up. Returns whether any is left.
+    /// Discards expired uploads and returns whether any remain.
     pub(super) fn sweep(&self) -> bool {
         let mut all = self.lock();
         all.retain(|_, upload| upload.idle() < GIVEN_UP);
@@ -58,7 +58,7 @@ impl Uploads {
     fn add(&self, node: &str, repository: &str, incoming: Incoming) -> Result<String, Refusal> {
         let mut random = [0; 16];
         SystemRandom::new().fill(&mut random).map_err(|_| Refusal::Busy)?;
-        // Its node is asked wherever the next request comes.
+        // Include the node ID, so that other managers can forward later requests here.
         let id = format!("{node}.{:032x}", u128::from_be_bytes(random));
         let mut all = self.lock();
         if all.len() >= MOST {
@@ -98,7 +98,7 @@ impl Upload {
         turn.map_err(|_| Refusal::Busy)
     }
 
-    /// Takes a body in. What has come of one that breaks off stays.
+    /// Appends a request body to the upload. Data received before an interruption is kept.
     async fn receive(self: Arc<Self>, mut turn: Turn, body: Body) -> Result<Turn, Refusal> {
         let mut pieces = body.into_data_stream();
         loop {
@@ -115,7 +115,7 @@ impl Upload {
     }
 }
 
-/// What has come, as `Range` says it. `0-0` is said of one byte, and of none.
+/// Formats the received bytes as a `Range` value. Both zero and one byte yield `0-0`.
 pub(super) fn so_far(size: u64) -> String {
     format!("0-{}", size.saturating_sub(1))
 }
@@ -199,12 +199,12 @@ impl Call<'_> {
                 return Err(Refusal::OutOfOrder { place: place(&upload.repository, id), size });
             }
         }
-        // By itself: whoever sends may go in the middle of a write.
+        // Use a separate task, so that a client disconnect cannot cancel a write midway.
         let receive = Arc::clone(upload).receive(turn, request.into_body());
         tokio::spawn(receive).await.map_err(|_| Refusal::CutOff)?
     }
 
-    /// Takes the last part in, and sees whether all is what it should be.
+    /// Receives the final chunk and verifies the digest.
     async fn end_upload(
         &self,
         repository: &str,

@@ -1,6 +1,8 @@
-//! Who may pull and push. Anybody can try passwords, and to check one takes a tenth of a second on purpose: one is
-//! checked at a time, many wrong ones make wait where they come from and whose they are to be, and what was right is
-//! known again at once, from where it has come. That tells a right one from a wrong one for nothing, so it has its limit too.
+//! Registry authentication and brute-force protection.
+//!
+//! Password hashing deliberately takes about 100 ms, and only one check runs at a time. Repeated
+//! failures throttle both the source and the target user. Valid credentials are cached per source.
+//! Because the cache is a cheap password oracle, cache misses are limited too.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -21,22 +23,22 @@ use tokio::sync::Semaphore;
 
 use super::error::Refusal;
 
-/// For which wrong passwords are counted ([`Suspect::tries`]).
+/// Period over which failed attempts are counted ([`Suspect::tries`]).
 const WINDOW: Duration = Duration::from_secs(60);
-/// The longest wait for one's turn.
+/// Maximum wait in the password check queue.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Who goes on trying has so many times his tries, before logins that are known from there are checked like any other.
+/// Multiple of the attempt limit at which a source's cache misses disable the cache for it.
 const PERSISTENCE: u32 = 10;
-/// Suspects, and logins, that are remembered.
+/// Maximum number of throttle entries and of cached credentials.
 const MOST: usize = 4096;
-/// Checked for users that there are not, so that nobody can tell.
+/// Hash that is checked for unknown users, so that timing does not reveal which users exist.
 const NOBODY: &str =
     "$pbkdf2-sha256$i=600000$AAAAAAAAAAAAAAAAAAAAAA$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 
-/// Each may do what those before may.
+/// Registry access levels. Each includes the previous ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Right {
-    /// Only what one can name.
+    /// Pull by name, without listing repositories or tags.
     Fetch,
     Pull,
     Push,
@@ -53,18 +55,19 @@ pub(super) struct Login {
     password: String,
 }
 
-/// What wrong passwords are counted for.
+/// A key under which failed attempts are counted.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Suspect {
     Address(IpAddr),
-    /// One that has passed the request on. The address that it comes from is the node's word, and whoever has taken one
-    /// over says another each time.
+    /// The node that forwarded the request. A compromised node could report a different client
+    /// address each time.
     Node(NodeId),
     User(String),
 }
 
 impl Suspect {
-    /// How many in [`WINDOW`], after which it waits. Behind a node, and after one user, there may be many people.
+    /// Returns the failures allowed per [`WINDOW`]. Users and nodes get more because many clients
+    /// may share them.
     fn tries(&self) -> u32 {
         match self {
             Self::Address(_) => 10,
@@ -74,25 +77,25 @@ impl Suspect {
     }
 }
 
-/// By their marks, which version of a user's password they were right for.
+/// Cached credentials by HMAC, with the password version that they matched.
 type Logins = BTreeMap<Vec<u8>, PayloadId>;
 
 pub(super) struct Users {
-    /// What logins are remembered by; of this process alone.
+    /// Per-process HMAC key for the credential cache.
     key: hmac::Key,
-    /// By where they have come from.
+    /// Valid credentials, cached per source.
     right: Mutex<BTreeMap<Vec<Suspect>, Logins>>,
     wrong: Arc<Wrong>,
-    /// Those that were looked for among the right ones in vain.
+    /// Cache misses per source.
     unknown: Wrong,
     turn: Arc<Semaphore>,
 }
 
-/// How many wrong passwords have come, and since when.
+/// Failure count and window start for each throttle key.
 #[derive(Default)]
 struct Wrong(Mutex<BTreeMap<Suspect, (u32, Instant)>>);
 
-/// What a request says of whom it is from (RFC 7617). None: nothing.
+/// Parses HTTP Basic credentials (RFC 7617). Returns `None` if there is no `Authorization` header.
 pub(super) fn login(headers: &HeaderMap) -> Result<Option<Login>, Refusal> {
     let Some(header) = headers.get(AUTHORIZATION) else { return Ok(None) };
     let read = || {
@@ -109,7 +112,7 @@ impl Users {
     pub(super) fn new() -> Self {
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new());
         Self {
-            key: key.expect("the system has randomness"),
+            key: key.expect("the system random number generator is available"),
             right: Mutex::default(),
             wrong: Arc::default(),
             unknown: Wrong::default(),
@@ -128,7 +131,7 @@ impl Users {
         let mark = hmac::sign(&self.key, whole.as_bytes()).as_ref().to_vec();
         if !self.is_known(&from, &mark, kept.map(|kept| kept.id)) {
             let mut suspects = from.clone();
-            // Of a name that is longer than any, the beginning does.
+            // Truncate the name to bound memory use.
             suspects.push(Suspect::User(login.name.chars().take(100).collect()));
             self.wrong.look(&suspects, 1)?;
             let text = kept.and_then(|kept| String::from_utf8(kept.data.to_vec()).ok());
@@ -148,8 +151,9 @@ impl Users {
         Ok(User { name: login.name, right })
     }
 
-    /// Whether a login has been right from there for this version of its password. Who gets no answer at once has learnt
-    /// that it is not, and need not stay for his turn: so that is counted here.
+    /// Returns whether the credentials are cached for this source and password version. Misses are
+    /// counted here, because a delayed response already reveals a wrong guess and the client could
+    /// then disconnect.
     fn is_known(&self, from: &[Suspect], mark: &[u8], version: Option<PayloadId>) -> bool {
         let right = lock(&self.right);
         let logins = right.get(from).filter(|_| self.unknown.look(from, PERSISTENCE).is_ok());
@@ -161,7 +165,8 @@ impl Users {
         is_known
     }
 
-    /// It keeps its turn, and counts, also where who has asked hangs up.
+    /// Verifies a password. The permit is held and a failure is counted even if the client
+    /// disconnects.
     async fn verify(
         &self,
         password: String,
@@ -170,7 +175,7 @@ impl Users {
     ) -> Result<bool, Refusal> {
         let turn = tokio::time::timeout(PATIENCE, Arc::clone(&self.turn).acquire_owned()).await;
         let turn = turn.map_err(|_| Refusal::Busy)?;
-        // Those before it in the line may have been his.
+        // Check again, because the same client's queued attempts may have failed in the meantime.
         self.wrong.look(&suspects, 1)?;
         let wrong = Arc::clone(&self.wrong);
         let check = move || {
@@ -187,7 +192,7 @@ impl Users {
 }
 
 impl Wrong {
-    /// Whether they may try, who have so many times their tries.
+    /// Fails if any key has reached `times` its attempt limit.
     fn look(&self, suspects: &[Suspect], times: u32) -> Result<(), Refusal> {
         let wrong = lock(&self.0);
         let is_barred = |suspect: &Suspect| match wrong.get(suspect) {
@@ -228,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_login_that_can_not_be_read_is_none() {
+    fn parses_basic_auth_and_rejects_malformed_headers() {
         assert!(login(&HeaderMap::new()).unwrap().is_none());
         let ann = login(&header("basic YW5uOnA6dw==")).unwrap().unwrap();
         assert_eq!((ann.name.as_str(), ann.password.as_str()), ("ann", "p:w"));
@@ -238,7 +243,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_tries_passwords_waits_and_nobody_else() {
+    async fn throttles_only_failing_address() {
         let (users, store) = (Users::new(), Store::default());
         let [thief, other] = [[192, 0, 2, 1], [192, 0, 2, 2]].map(IpAddr::from);
         let thief = || vec![Suspect::Address(thief)];
@@ -252,7 +257,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_hangs_up_has_tried_all_the_same() {
+    async fn counts_attempt_after_client_disconnects() {
         let (users, store) = (Users::new(), Store::default());
         let thief = Suspect::Address([192, 0, 2, 1].into());
         let login = Login { name: "ann".to_owned(), password: "x".to_owned() };
@@ -262,7 +267,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_does_not_stay_for_his_turn_has_tried_all_the_same() {
+    async fn limits_guesses_against_cache() {
         let (users, store) = (Users::new(), Store::default());
         let (from, version) =
             (vec![Suspect::Address([127, 0, 0, 1].into())], PayloadId::from_bits(1));
@@ -276,9 +281,9 @@ mod tests {
         assert!(!users.is_known(&from, b"mark", Some(version)));
     }
 
-    /// As a node's certificate in wrong hands can.
+    /// An attacker with a stolen node certificate can spoof client addresses.
     #[tokio::test]
-    async fn another_address_for_each_try_is_no_way_around() {
+    async fn rotating_addresses_does_not_evade_throttle() {
         let (users, store) = (Users::new(), Store::default());
         let node = NodeId::from_bits(1);
         let from = |last| vec![Suspect::Address([192, 0, 2, last].into()), Suspect::Node(node)];
@@ -296,6 +301,6 @@ mod tests {
             users.wrong.note(from(last));
         }
         let bob = users.check(&store, login("bob"), from(200)).await;
-        assert!(matches!(bob, Err(Refusal::Barred)), "nor another name");
+        assert!(matches!(bob, Err(Refusal::Barred)), "changing the user name must not evade the node limit");
     }
 }

@@ -1,5 +1,4 @@
-//! The commands of builds: containers as all others, with the same confinement, which nobody lists and of which
-//! nothing is left.
+//! Runs build commands in temporary, unlisted containers with the usual confinement.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write};
@@ -28,18 +27,18 @@ use crate::engine::node::Node;
 use crate::engine::standalone::Singles;
 use crate::host::identity::random_bits;
 
-/// What every command is called unless somebody says a name, so that its output does not depend on one.
+/// Default hostname of build containers. Fixed, so that build output is reproducible.
 const HOSTNAME: &str = "build";
 
 fn hostname(command: &Command) -> &str {
     if command.hostname.is_empty() { HOSTNAME } else { &command.hostname }
 }
 
-/// Runs them. Clones are one.
+/// Runner for build commands. Clones share state.
 #[derive(Clone)]
 pub(crate) struct Commands {
     singles: Singles,
-    /// Those that are not over yet: one that nobody waits for any more has to be taken apart.
+    /// Running commands and their cleanup, which continues after a build is canceled.
     under_way: TaskTracker,
 }
 
@@ -48,7 +47,7 @@ impl Commands {
         Self { singles, under_way: TaskTracker::new() }
     }
 
-    /// Waits until nothing is left of any. No more may be begun.
+    /// Waits until all commands have been cleaned up. No new commands may be started.
     pub(crate) async fn finish(&self) {
         self.under_way.close();
         self.under_way.wait().await;
@@ -58,7 +57,8 @@ impl Commands {
         self.singles.node()
     }
 
-    /// Its start comes to its end whoever waits for it: half a container can't be taken apart.
+    /// Runs a command and cleans up after it. Startup is not cancelable, because a partly created
+    /// container cannot be removed safely.
     async fn run_to_end(
         self,
         command: Command,
@@ -69,27 +69,28 @@ impl Commands {
         let ended = match self.start(&command, &output, &mut relays).await {
             Ok(Started::Runs(console)) => tokio::select! {
                 ended = self.follow(&command.id, console, &output) => ended,
-                () = unwanted.cancelled() => Err(CommandError("it was stopped".to_owned())),
+                () = unwanted.cancelled() => Err(CommandError("the command was canceled".to_owned())),
             },
             Ok(Started::Failed(code)) => Ok(code),
             Err(error) => Err(error),
         };
         self.end(&command.id).await;
-        // What else it had of the host's goes while the next command runs.
+        // Release the remaining host resources while the next command runs.
         let (singles, id) = (self.singles.clone(), command.id.clone());
         self.under_way.spawn(async move { release(&singles, &id).await });
         (command, ended)
     }
 
-    /// Ends a container if it runs. From then on its files are nobody's, and no secret of its is in memory.
+    /// Kills and deletes the container, then removes its secrets. No process uses its files
+    /// afterwards.
     async fn end(&self, id: &str) {
         loop {
             let (runtime, name) = (self.node().runtime.clone(), id.to_owned());
             let Err(error) = container::blocking(move || runtime.delete(&name)).await else {
                 break;
             };
-            tracing::warn!(container.id = id, %error, "a build's container stays");
-            // A system call goes on after the kill, and writes to the caches that the command has.
+            tracing::warn!(container.id = id, %error, "cannot remove the build container");
+            // A system call can outlive the kill and still write to the cache mounts.
             if self.node().runtime.processes(id).is_empty() {
                 break;
             }
@@ -149,7 +150,7 @@ impl Commands {
         let snapshot = command.snapshot().clone();
         match container::start(node, &wanted, snapshot, &interfaces, attached).await {
             Ok(started) => Ok(Started::Runs(started.held)),
-            // As a shell says that there is no such command.
+            // Report an exec failure as a shell would.
             Err(StartError::Exec { code, message }) => {
                 let _ = output.send(Output::Stderr(format!("{message}\n").into_bytes())).await;
                 Ok(Started::Failed(code))
@@ -161,13 +162,13 @@ impl Commands {
     async fn follow(
         &self,
         id: &str,
-        // Its input is empty; without the other end the shim would let go.
+        // Stdin is empty, but the shim would disconnect if the writer were dropped.
         (mut reader, _writer): (ConsoleReader, ConsoleWriter),
         output: &mpsc::Sender<Output>,
     ) -> Result<i32, CommandError> {
         let failed = |error: &dyn std::fmt::Display| CommandError(error.to_string());
         let exit = loop {
-            // Nobody reads any more: then nobody waits for the end either.
+            // A send fails only if the build was canceled.
             match reader.next().await.map_err(|error| failed(&error))? {
                 Some(ConsoleEvent::Stdout(bytes)) => {
                     let _ = output.send(Output::Stdout(bytes)).await;
@@ -184,24 +185,24 @@ impl Commands {
         };
         match exit {
             Some(exit) if exit.oom_killed => {
-                Err(CommandError("it ran out of memory, and the kernel killed it".to_owned()))
+                Err(CommandError("the command ran out of memory and was killed".to_owned()))
             }
             Some(exit) => Ok(exit.code),
-            None => Err(CommandError("nobody knows how it has ended".to_owned())),
+            None => Err(CommandError("the command's exit status is unknown".to_owned())),
         }
     }
 }
 
-/// What became of a command's start.
+/// Outcome of starting a command.
 enum Started {
     Runs((ConsoleReader, ConsoleWriter)),
-    /// There is no such command, or it can't be executed.
+    /// The command was not found or is not executable. Holds the exit code.
     Failed(i32),
 }
 
 impl Runner for Commands {
     fn new_id(&self) -> io::Result<String> {
-        // The form of tasks' ids: what is left of one after a crash is found as theirs is.
+        // Use the task ID format, so that leftovers are cleaned up like a task's after a crash.
         let bits = random_bits().map_err(io::Error::other)?;
         Ok(TaskId::from_random(bits).to_string())
     }
@@ -226,7 +227,7 @@ impl Runner for Commands {
         Box::pin(async move {
             let ended = work.await;
             waiting.disarm();
-            ended.map_err(|error| CommandError(format!("the work ended early: {error}")))
+            ended.map_err(|error| CommandError(format!("the build command failed unexpectedly: {error}")))
         })
     }
 }
@@ -241,12 +242,12 @@ fn take_away(folder: &Path) {
     if let Err(error) = fs::remove_dir_all(folder)
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(path = %folder.display(), %error, "can't take it away");
+        tracing::warn!(path = %folder.display(), %error, "cannot remove the directory");
     }
 }
 
-/// The kernel runs programs of other processors where somebody has told it by which program, and that is held
-/// open for containers, which don't have it (binfmt_misc(5), flag `F`).
+/// Returns whether a QEMU emulator is registered for the platform with the `F` flag, which makes it
+/// usable in containers that lack the binary (binfmt_misc(5)).
 fn is_emulated(platform: &Platform) -> bool {
     let name = match platform.architecture.as_str() {
         "amd64" => "x86_64",
@@ -276,7 +277,7 @@ fn description(command: &Command) -> ContainerSpec {
             NetworkMode::Host => "host".to_owned(),
             NetworkMode::None => "none".to_owned(),
         },
-        // What some programs do in a user namespace, they can't do with all rights.
+        // Some privileged operations fail in a user namespace even with all capabilities.
         userns_mode: if command.is_insecure { "host".to_owned() } else { String::new() },
         privileged: command.is_insecure,
         extra_hosts: command.extra_hosts.clone(),
@@ -326,14 +327,14 @@ fn build(
             let own = dir.join(format!("socket-{number}"));
             let made = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
             let made = made.and_then(|()| relays.lead(&own, to, *mode, *owner));
-            made.map_err(|error| format!("the ssh agent: {error}"))?;
+            made.map_err(|error| format!("cannot forward the ssh agent: {error}"))?;
             spec::mount("bind", &own, target, &["bind", "rprivate", "idmap", "ro"])
         }
     };
     built.map_err(|error| error.to_string())
 }
 
-/// In the tmpfs that secrets are in, for as long as the command runs.
+/// Writes a file to the secrets tmpfs, where it stays until the command exits.
 fn write(
     dir: &Path,
     number: usize,

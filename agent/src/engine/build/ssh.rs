@@ -1,11 +1,12 @@
-//! The ssh agents of those who build, for their commands.
+//! Forwards the client's SSH agent to build commands.
 //!
-//! A command gets a socket of its own, and what comes there is passed on. Theirs can't be mounted: it may be in another
-//! mount namespace, of which the kernel takes none; and an ssh agent talks to its own user and to root alone.
+//! Each command gets its own relay socket. The client's socket cannot be bind-mounted: it may be in
+//! another mount namespace, and ssh-agent accepts only its own user and root.
 //!
-//! Each socket has a thread of its own. Before Linux 6.16 a command can send descriptors along, which are closed for whoever reads; and to
-//! close a pipe waits for its lock, for as long as the command holds that. To close a socket that lingers waits until a
-//! signal comes (socket(7), `SO_LINGER`).
+//! Each relay has a dedicated thread. Before Linux 6.16, a command can attach descriptors to a
+//! message, and the kernel closes them in the reading thread. Closing a pipe blocks for as long as
+//! the command holds its lock, and closing a lingering socket blocks until a signal arrives
+//! (`SO_LINGER` in socket(7)).
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -27,19 +28,19 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// Connections of one command at the same time: each takes files that the whole node needs.
+/// Maximum number of concurrent connections per relay, to protect the agent's file descriptors.
 const MOST: usize = 32;
-/// Sockets of one command.
+/// Maximum number of relay sockets per command.
 const MOST_SOCKETS: usize = 8;
-/// Between two signals to a thread that is to end.
+/// Interval between signals to a relay thread that has not exited yet.
 const WAKE_AGAIN: Duration = Duration::from_millis(100);
 
-/// Sockets that lead to others, as long as this is there.
+/// A command's socket relays. Dropping this stops them.
 #[derive(Default)]
 pub(super) struct Relays(Vec<DropGuard>);
 
 impl Relays {
-    /// Makes a socket that leads to another.
+    /// Creates a socket at `place` that forwards connections to `to`.
     pub(super) fn lead(
         &mut self,
         place: &Path,
@@ -49,13 +50,13 @@ impl Relays {
     ) -> io::Result<()> {
         if self.0.len() >= MOST_SOCKETS {
             return Err(io::Error::other(format!(
-                "a command has {MOST_SOCKETS} of them at the most"
+                "a command can mount at most {MOST_SOCKETS} ssh sockets"
             )));
         }
         let agent = hold_by_no_link(&to.path)?;
         let found = agent.metadata()?;
         if !found.file_type().is_socket() || (found.dev(), found.ino()) != to.identity {
-            return Err(io::Error::other("the socket that the build was given is not there"));
+            return Err(io::Error::other("the socket passed to the build was removed or replaced"));
         }
         let folder = hold(place.parent().unwrap_or(Path::new("/")))?;
         let listener = std::os::unix::net::UnixListener::bind(
@@ -64,7 +65,7 @@ impl Relays {
         chown(place, Some(user), Some(group))?;
         fs::set_permissions(place, Permissions::from_mode(mode))?;
         listener.set_nonblocking(true)?;
-        // Where the kernel can't, there is the thread.
+        // On older kernels, the dedicated thread limits the damage.
         let _ = shoal_runtime::refuse_descriptors(listener.as_fd());
         let holder = CancellationToken::new();
         let released = holder.clone();
@@ -93,19 +94,20 @@ async fn wake_until_ended<T>(thread: JoinHandle<T>) -> io::Result<()> {
         if thread.is_finished() {
             return Ok(());
         }
-        // One that nobody handles wakes nobody.
+        // A signal interrupts system calls only if it has a handler.
         let _handled = signal(SignalKind::from_raw(Signal::SIGURG as i32))?;
         pthread_kill(thread.as_pthread_t(), Signal::SIGURG)?;
     }
 }
 
-/// Opens what can't be read as well.
+/// Opens a path with `O_PATH`, which also works for sockets.
 fn hold(path: &Path) -> io::Result<File> {
     File::options().read(true).custom_flags(OFlag::O_PATH.bits()).open(path)
 }
 
-/// The same from the root, or from that of a process (`/proc/PID/root`). A container may write to the socket's folder, and
-/// have put a link to the agent's own there since the build began.
+/// Opens a path under `/` or `/proc/PID/root` with `O_PATH`, without following symlinks. A
+/// container with write access to the directory could have replaced the socket with a symlink to
+/// the Shoal agent's socket.
 fn hold_by_no_link(path: &Path) -> io::Result<File> {
     let parts = if path.starts_with("/proc") { 4 } else { 1 };
     let (root, rest): (PathBuf, PathBuf) =
@@ -114,7 +116,8 @@ fn hold_by_no_link(path: &Path) -> io::Result<File> {
     Ok(shoal_files::resolve(hold(&root)?, &rest, OFlags::PATH, how)?.into())
 }
 
-/// A short name: that of a socket has 107 bytes at the most (unix(7)), and folders may have long ones.
+/// Returns the /proc/self/fd path of a file, which fits the 107-byte limit for socket paths
+/// (unix(7)).
 fn handle(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
@@ -129,7 +132,7 @@ async fn serve(listener: UnixListener, agent: File) {
         }
         let address = address.clone();
         connections.spawn(async move {
-            // How it ends is for the two ends to tell.
+            // The two endpoints report their own errors.
             if let Ok(mut agent) = UnixStream::connect(address).await {
                 let _ = copy_bidirectional(&mut client, &mut agent).await;
             }
@@ -149,7 +152,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_socket_leads_to_another_wherever_that_is() {
+    async fn relays_from_long_path_and_rejects_wrong_socket() {
         let dir = tempfile::tempdir().unwrap();
         let deep = dir.path().join("d".repeat(100));
         fs::create_dir(&deep).unwrap();
@@ -181,7 +184,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_thread_that_closes_a_lingering_socket_is_ended() {
+    async fn interrupts_thread_blocked_on_lingering_socket() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let mut socket = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         socket.set_nonblocking(true).unwrap();
@@ -192,7 +195,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_descriptor_is_taken_where_the_kernel_can_refuse_it() {
+    async fn rejects_passed_descriptors_when_supported() {
         use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 
         let dir = tempfile::tempdir().unwrap();

@@ -1,6 +1,6 @@
-//! Devices by name, as their vendors describe them (Container Device Interface, SPEC.md): GPUs
-//! and the like. A name is `VENDOR/CLASS=DEVICE`, or `CLASS=DEVICE` for whoever makes them here; the files are
-//! read anew for each container.
+//! Container Device Interface (CDI, SPEC.md) support for devices such as GPUs. A device is named
+//! `VENDOR/CLASS=DEVICE`, or `CLASS=DEVICE` for any installed vendor. Spec files are read again for
+//! each container.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,10 +10,10 @@ use shoal_proto::v1::{Mount, MountType};
 
 use super::mounts::clean;
 
-/// Later folders go before earlier ones.
+/// CDI spec directories. Later ones take precedence.
 const FOLDERS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
 
-/// A file of a vendor's. Fields that change nothing for a container are not read.
+/// A CDI spec file. Fields that do not affect the container are ignored.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Description {
@@ -32,7 +32,7 @@ struct Named {
     container_edits: Edits,
 }
 
-/// What a container gets with a device.
+/// Changes that a CDI device makes to a container.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Edits {
@@ -68,7 +68,7 @@ pub(super) struct Bind {
 }
 
 impl Bind {
-    /// As far as it says what the container can write to, and what is hidden from it.
+    /// Converts to a mount, keeping only what determines write access and visibility.
     pub(super) fn as_mount(&self) -> Mount {
         let has = |words: &[&str]| self.options.iter().find(|one| words.contains(&one.as_str()));
         Mount {
@@ -96,7 +96,7 @@ pub(super) struct Hook {
     pub(super) timeout: Option<i64>,
 }
 
-/// What the container gets for all the names together.
+/// Returns the combined container edits for the named devices.
 pub(super) fn edits(names: &[String]) -> Result<Edits, String> {
     if names.is_empty() {
         return Ok(Edits::default());
@@ -117,7 +117,7 @@ fn edits_from(folders: &[&Path], names: &[String]) -> Result<Edits, String> {
                 }
                 of_kind.insert(kind, container_edits);
             }
-            // It may be about another device; said when this one is not found.
+            // The file may be unrelated, so report it only if a device is not found.
             Err(error) => unreadable.push(format!("{}: {error}", path.display())),
         }
     }
@@ -133,12 +133,12 @@ fn edits_from(folders: &[&Path], names: &[String]) -> Result<Edits, String> {
             let there = there.join(", ");
             let unreadable: String = unreadable.iter().map(|error| format!("; {error}")).collect();
             return Err(format!(
-                "CDI device {name:?} is not known on this node (/etc/cdi, /var/run/cdi); there \
-                 are: {there}{unreadable}"
+                "CDI device {name:?} is not known on this node (/etc/cdi, /var/run/cdi); \
+                 available devices: {there}{unreadable}"
             ));
         };
         all.add(edits);
-        // What goes with every device of a kind comes once.
+        // Apply each kind's common edits only once.
         if !kinds.iter().any(|known| known == kind) {
             kinds.push(kind.to_owned());
             if let Some(edits) = of_kind.get(kind) {
@@ -148,7 +148,7 @@ fn edits_from(folders: &[&Path], names: &[String]) -> Result<Edits, String> {
     }
     match all.hooks.iter().find(|hook| hook.hook_name != "createContainer") {
         Some(hook) => Err(format!(
-            "a CDI device wants the hook {} run as {}; only createContainer is supported",
+            "a CDI device requires running {} as a {} hook; only createContainer is supported",
             hook.path.display(),
             hook.hook_name
         )),
@@ -156,8 +156,9 @@ fn edits_from(folders: &[&Path], names: &[String]) -> Result<Edits, String> {
     }
 }
 
-/// The full names of what a name means: with the vendor of the first kind of that class, where it has none,
-/// and each device of the kind for `all`, where its vendor describes none that is called so.
+/// Expands a name to fully qualified device names. A missing vendor defaults to the first one with
+/// that class. `all` expands to every device of the kind, unless the spec defines a device with
+/// that name.
 fn meant(
     known: &BTreeMap<String, Edits>,
     of_kind: &BTreeMap<String, Edits>,
@@ -195,7 +196,7 @@ fn files(folder: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// JSON is YAML too.
+/// Parses a spec file as YAML, which also covers JSON.
 fn read(path: &Path) -> Result<Description, String> {
     let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
     serde_saphyr::from_str(&text).map_err(|error| error.to_string())
@@ -232,7 +233,7 @@ devices:
     }
 
     #[test]
-    fn a_device_brings_its_own_edits_and_once_those_of_its_kind() {
+    fn merges_device_edits_and_common_edits_once() {
         let names = ["vendor.com/gpu=0", "vendor.com/gpu=all"];
         let edits = of(&[("gpu.yaml", GPU)], &names).unwrap();
         assert_eq!(edits.env, ["DRIVER=1"]);
@@ -248,7 +249,7 @@ devices:
     }
 
     #[test]
-    fn what_is_not_there_is_said_with_what_is() {
+    fn unknown_device_error_lists_available_devices() {
         let error = of(&[("gpu.yaml", GPU), ("bad.json", "{")], &["vendor.com/gpu=7"]).unwrap_err();
         for word in ["vendor.com/gpu=7", "vendor.com/gpu=all", "bad.json"] {
             assert!(error.contains(word), "{word}: {error}");

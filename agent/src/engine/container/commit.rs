@@ -1,11 +1,11 @@
-//! What an image says that is made of a container: what its own image says, with what it was run with
-//! (`docker commit`).
+//! Builds the configuration of a committed image from the base image and the container's run
+//! options, as `docker commit` does.
 
 use serde_json::{Map, Value, json};
 use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::{ContainerSpec, HealthCheck, PortSpec};
 
-/// The configuration, as JSON, to make such an image with; `image` is that of the container's image.
+/// Returns the new image's configuration as JSON. `image` is the base image's configuration.
 pub(crate) fn configuration(
     image: &str,
     spec: &ContainerSpec,
@@ -58,10 +58,11 @@ fn add(run: &mut Map<String, Value>, name: &str, entries: Vec<(String, Value)>) 
     }
 }
 
-/// The container's own variables, and behind them those of the image that they leave, as in Docker.
+/// Returns the container's environment followed by the image variables that it does not override,
+/// as in Docker.
 fn environment(run: &Map<String, Value>, spec: &ContainerSpec) -> Vec<String> {
     let name = |entry: &str| entry.split('=').next().unwrap_or_default().to_owned();
-    // A name alone takes one away.
+    // A name without a value unsets the variable.
     let is_left = |old: &&str| spec.env.iter().all(|own| name(own) != name(old));
     let image = run.get("Env").and_then(Value::as_array).into_iter().flatten();
     let image = image.filter_map(Value::as_str).filter(is_left).map(str::to_owned);
@@ -88,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_image_goes_on_as_the_container_was_run() {
+    fn merges_run_options_into_image_config() {
         let image = json!({
             "os": "linux",
             "config": {"Cmd": ["old"], "Entrypoint": ["/e"], "Env": ["A=1", "B=2"], "Labels": {"a": "b"}},

@@ -1,4 +1,5 @@
-//! Devices of the host's that a container has. The path of each is walked once: it may lie where a container writes.
+//! Resolves the host devices passed to a container. Each path is resolved only once, because a
+//! container may be able to modify it (TOCTOU).
 
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -14,10 +15,11 @@ use super::mount_sources::Sources;
 
 const READ_WRITE_MAKE: &str = "rwm";
 
-/// Those that it asks for, those that vendors' descriptions add, and all where it is privileged.
+/// Returns the requested devices, the CDI devices, and all host devices for a privileged container.
 ///
 /// # Errors
-/// One is not there, or can't be had so.
+///
+/// Returns an error if a device is missing or its path or access mode is invalid.
 pub(super) fn of(
     spec: &ContainerSpec,
     described: &[DeviceNode],
@@ -39,15 +41,15 @@ pub(super) fn of(
     Ok(devices)
 }
 
-/// The major and the minor number of the device at a path.
+/// Returns the major and minor numbers of the device at `path`.
 pub(super) fn number(path: &Path) -> Result<(i64, i64), String> {
     let found = rustix::fs::stat(path).map_err(std::io::Error::from);
     let found = found.map_err(|error| format!("device {}: {error}", path.display()))?;
     let device = device(&found, PathBuf::new(), "");
-    Ok(device.ok_or_else(|| format!("{} is no device", path.display()))?.number)
+    Ok(device.ok_or_else(|| format!("{} is not a device", path.display()))?.number)
 }
 
-/// A device; or all that a folder has, such as /dev/snd.
+/// Resolves a device node, or all devices in a directory such as /dev/snd.
 fn one_or_folder(wanted: &v1::Device, source: &Way) -> Result<Vec<Device>, String> {
     let path = &wanted.host_path;
     let failed = |error: std::io::Error| format!("device {path}: {error}");
@@ -56,7 +58,7 @@ fn one_or_folder(wanted: &v1::Device, source: &Way) -> Result<Vec<Device>, Strin
     let (place, access) = inside(wanted)?;
     if kind(&found) != FileType::Directory {
         let device = device(&found, place, &access);
-        return Ok(vec![device.ok_or_else(|| format!("{path} is no device"))?]);
+        return Ok(vec![device.ok_or_else(|| format!("{path} is not a device"))?]);
     }
     let all = below(&opened, Path::new(path)).map_err(failed)?.into_iter();
     let devices: Vec<Device> =
@@ -67,7 +69,7 @@ fn one_or_folder(wanted: &v1::Device, source: &Way) -> Result<Vec<Device>, Strin
     }
 }
 
-/// Where it is to be in the container, and who may do what with it there.
+/// Returns the validated container path and access mode of a device.
 fn inside(wanted: &v1::Device) -> Result<(PathBuf, String), String> {
     let place = match wanted.container_path.as_str() {
         "" => PathBuf::from(&wanted.host_path),
@@ -78,12 +80,12 @@ fn inside(wanted: &v1::Device) -> Result<(PathBuf, String), String> {
     }
     let access = if wanted.access.is_empty() { READ_WRITE_MAKE } else { &wanted.access };
     if access.chars().any(|right| !READ_WRITE_MAKE.contains(right)) {
-        return Err(format!("device access {access:?} is not of r, w and m"));
+        return Err(format!("invalid device access {access:?}: expected a combination of r, w and m"));
     }
     Ok((place, access.to_owned()))
 }
 
-/// The same as a file of the host's is; none when that is no device.
+/// Creates a device from a host file's metadata. Returns `None` if the file is not a device node.
 fn device(found: &Stat, path: PathBuf, access: &str) -> Option<Device> {
     is_device(found).then(|| Device {
         path,
@@ -99,15 +101,15 @@ fn is_device(found: &Stat) -> bool {
     matches!(kind(found), FileType::BlockDevice | FileType::CharacterDevice)
 }
 
-/// Every device below the folder that was opened at `path`, by no link. Terminals and what is mounted in /dev are the
-/// container's own.
+/// Lists the devices under the directory opened from `path`, without following symlinks. Skips
+/// terminals and the mounts in /dev, which each container has itself.
 fn below(folder: &OwnedFd, path: &Path) -> std::io::Result<Vec<(PathBuf, Stat)>> {
     let own = ["pts", "shm", "fd", "mqueue"].map(|name| Path::new("/dev").join(name));
     let folder = Folder::at(Path::new(&format!("/proc/self/fd/{}", folder.as_raw_fd())))?;
     let mut walk = Walk::new(&folder);
     let mut devices = Vec::new();
     while let Some(entry) = walk.next().transpose() {
-        // A folder that can't be read keeps nobody from the rest.
+        // Skip unreadable directories.
         let Ok(entry) = entry else { continue };
         if own.contains(&path.join(&entry.path)) {
             walk.leave();
@@ -129,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_is_for_all_devices_in_it() {
+    fn directory_expands_to_all_its_devices() {
         let all = found("/dev", "/other").unwrap();
         let null = all.iter().find(|device| device.path == Path::new("/other/null")).unwrap();
         assert_eq!((null.number, null.access.as_str()), ((1, 3), "r"));

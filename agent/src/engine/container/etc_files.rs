@@ -1,5 +1,4 @@
-//! The three files that Docker users expect to be the container's own: /etc/hostname, /etc/hosts
-//! and /etc/resolv.conf.
+//! Generates a container's /etc/hostname, /etc/hosts and /etc/resolv.conf.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
@@ -9,34 +8,36 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
 
-/// What the host's resolver goes by.
+/// Path of the host's resolver configuration.
 const HOST: &str = "/etc/resolv.conf";
-/// Bytes of a file that is still as it was made.
+/// Maximum size in bytes of a generated file. Larger files were modified by the container.
 const MOST: u64 = 1 << 20;
 
-/// What the files say.
+/// Inputs for the generated files.
 pub(crate) struct Names<'a> {
     pub(crate) hostname: &'a str,
     pub(crate) domainname: &'a str,
-    /// `NAME=ADDRESS`
+    /// Additional hosts entries, as `NAME=ADDRESS`.
     pub(crate) extra_hosts: &'a [String],
     pub(crate) addresses: &'a [IpAddr],
     pub(crate) nameservers: &'a [Ipv4Addr],
-    /// Asked where there are no nameservers; those ask them themselves.
+    /// Custom DNS servers. Written only if `nameservers` is empty, because the embedded DNS server
+    /// otherwise forwards to them.
     pub(crate) dns: &'a [String],
-    /// None: the host's; "." alone: none.
+    /// Search domains. Empty inherits the host's, and a single "." means none.
     pub(crate) search: &'a [String],
     pub(crate) options: &'a [String],
-    /// Uses the host's network, and so its names.
+    /// Whether the container uses the host network, and therefore the host's hosts and resolver
+    /// settings.
     pub(crate) of_the_host: bool,
 }
 
-/// Those of a container that the node asks for it.
+/// Parses a container's custom DNS servers for use as upstream resolvers.
 pub(crate) fn servers(dns: &[String]) -> Vec<IpAddr> {
     dns.iter().filter_map(|text| text.parse().ok()).collect()
 }
 
-/// Writes them; returns where each is, with the path it is to have in the container.
+/// Writes the files and returns their host and container paths.
 pub(crate) fn write(dir: &Path, names: &Names<'_>) -> io::Result<Vec<(PathBuf, &'static str)>> {
     fs::create_dir_all(dir)?;
     let host = crate::host::text(HOST);
@@ -55,8 +56,8 @@ pub(crate) fn write(dir: &Path, names: &Names<'_>) -> io::Result<Vec<(PathBuf, &
         .collect()
 }
 
-/// Gives a container those of another, as far as that has some: the same files, for it and for whoever shares with it in
-/// turn. Returns what [`write`] does.
+/// Hard-links another container's files, where they exist, so that sharing is transitive. Returns
+/// the paths like [`write`].
 pub(crate) fn share(theirs: &Path, own: &Path) -> io::Result<Vec<(PathBuf, &'static str)>> {
     fs::create_dir_all(own)?;
     let mut shared = Vec::new();
@@ -78,7 +79,7 @@ pub(crate) fn share(theirs: &Path, own: &Path) -> io::Result<Vec<(PathBuf, &'sta
     Ok(shared)
 }
 
-/// In the place of what is there: a container may still have that, and hold up whoever writes to it.
+/// Replaces a file with a new inode. A container may still hold the old one and block writes to it.
 fn write_new(path: &Path, text: &str) -> io::Result<()> {
     clear(path)?;
     File::create_new(path)?.write_all(text.as_bytes())
@@ -91,8 +92,8 @@ fn clear(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Brings those that are as `before` has them to what `now` has; others are somebody's own. They stay
-/// the same files: they are mounted.
+/// Updates the files from `before` to `now`, unless they were modified. Writes in place because
+/// they are bind-mounted.
 pub(crate) fn renew(dir: &Path, before: &Names<'_>, now: &Names<'_>) -> io::Result<()> {
     if let Some((mut file, text)) = open(&dir.join("hosts"))?
         && text == hosts(before)
@@ -100,7 +101,8 @@ pub(crate) fn renew(dir: &Path, before: &Names<'_>, now: &Names<'_>) -> io::Resu
         replace(&mut file, &hosts(now))?;
     }
     if let Some((mut file, text)) = open(&dir.join("resolv.conf"))?
-        // What it took from the host's when it was made stands in it; the host's may have changed.
+        // Take the inherited settings from the file itself, because the host's may have changed
+        // since.
         && text == resolv_conf(before, &text)
     {
         replace(&mut file, &resolv_conf(now, &text))?;
@@ -108,8 +110,8 @@ pub(crate) fn renew(dir: &Path, before: &Names<'_>, now: &Names<'_>) -> io::Resu
     Ok(())
 }
 
-/// A file that a container has too, with its text; none when that has made it its own: it is larger than
-/// any of ours, no text, or held by a lease, for which an open would wait (fcntl(2), "Leases").
+/// Opens and reads a file that the container can modify. Returns `None` if it is too large, is not
+/// UTF-8, or has a lease that would block the open (fcntl(2), "Leases").
 fn open(path: &Path) -> io::Result<Option<(File, String)>> {
     let mut options = OpenOptions::new();
     let flags = OFlag::O_NONBLOCK | OFlag::O_NOFOLLOW;
@@ -127,8 +129,8 @@ fn open(path: &Path) -> io::Result<Option<(File, String)>> {
     }
 }
 
-/// The host name that a container has, for those who share its network; none when what it has written in
-/// that file's place is no name (RFC 1123, section 2.1, and `_`).
+/// Reads a container's hostname, for containers that share its network. Returns `None` unless the
+/// file holds a valid hostname (RFC 1123, section 2.1, plus `_`).
 pub(crate) fn hostname(dir: &Path) -> Option<String> {
     let (_, text) = open(&dir.join("hostname")).ok()??;
     let name = text.trim_end();
@@ -150,12 +152,12 @@ fn hosts(names: &Names<'_>) -> String {
     };
     for extra in names.extra_hosts {
         if let Some((name, address)) = extra.split_once('=') {
-            // The node, as seen from the container.
+            // The node's address from the container's point of view.
             let gateway = names.nameservers.first().map(ToString::to_string);
             let address = match (address, gateway) {
                 ("host-gateway", Some(gateway)) => gateway,
                 ("host-gateway", None) if names.of_the_host => Ipv4Addr::LOCALHOST.to_string(),
-                // There is no way to it.
+                // Without a network, the node is unreachable.
                 ("host-gateway", None) => continue,
                 (address, _) => address.to_owned(),
             };
@@ -165,7 +167,7 @@ fn hosts(names: &Names<'_>) -> String {
     let first = |of: fn(&&IpAddr) -> bool| names.addresses.iter().find(of);
     for own in [first(|one| one.is_ipv4()), first(|one| one.is_ipv6())].into_iter().flatten() {
         let hostname = names.hostname;
-        // As in Docker, by the whole name and by its first part.
+        // As in Docker, list both the full name and its first label.
         match (names.domainname, hostname.split_once('.')) {
             ("", None) => text.push_str(&format!("{own}\t{hostname}\n")),
             ("", Some((first, _))) => text.push_str(&format!("{own}\t{hostname} {first}\n")),
@@ -175,8 +177,8 @@ fn hosts(names: &Names<'_>) -> String {
     text
 }
 
-/// The node answers on each network's gateway, and asks the container's servers for what is not the
-/// cluster's. Without a network there is only who is given. `host` is the host's own file.
+/// Generates resolv.conf. On a network it points to the embedded DNS server on the gateway, and
+/// otherwise to the custom servers. `host` is the content of the host's file.
 fn resolv_conf(names: &Names<'_>, host: &str) -> String {
     let mut text = String::new();
     if names.of_the_host {
@@ -210,7 +212,7 @@ fn push(text: &mut String, line: &str) {
     text.push('\n');
 }
 
-/// Whether a line of the host's gives way to what the container is given.
+/// Returns whether the container's settings override a line of the host's resolv.conf.
 fn is_replaced(line: &str, names: &Names<'_>) -> bool {
     match line.split_whitespace().next() {
         Some("nameserver") => !names.dns.is_empty(),
@@ -220,8 +222,7 @@ fn is_replaced(line: &str, names: &Names<'_>) -> bool {
     }
 }
 
-/// The domains to search in: of several lines the last counts, and `domain` is the older form
-/// (resolv.conf(5)).
+/// Parses the search domains. The last `search` or legacy `domain` line wins (resolv.conf(5)).
 fn searched(text: &str) -> Vec<&str> {
     let lines = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     let mut lines = lines.filter(|words| matches!(words.first(), Some(&("search" | "domain"))));
@@ -259,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn on_a_network_the_node_answers_whoever_it_is_to_ask() {
+    fn uses_embedded_dns_when_on_network() {
         for (nameservers, dns, search, expected) in [
             (
                 &GATEWAY[..],
@@ -293,11 +294,11 @@ mod tests {
     }
 
     #[test]
-    fn who_shares_with_one_that_shares_has_the_same_files() {
+    fn shares_files_transitively() {
         let dir = tempfile::tempdir().unwrap();
         let [first, second, third, none] = ["a", "b", "c", "d"].map(|name| dir.path().join(name));
         write(&first, &names(&GATEWAY, &[], &[])).unwrap();
-        // Each start does it anew.
+        // Sharing is repeated on every start.
         for _ in 0..2 {
             share(&first, &second).unwrap();
             assert_eq!(share(&second, &third).unwrap().len(), 3);
@@ -309,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn who_shares_a_network_takes_a_name_and_nothing_else() {
+    fn reads_only_valid_hostname() {
         let dir = tempfile::tempdir().unwrap();
         write(dir.path(), &names(&GATEWAY, &[], &[])).unwrap();
         assert_eq!(hostname(dir.path()).as_deref(), Some("web"));
@@ -321,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn on_the_hosts_network_what_is_given_takes_the_place_of_the_hosts() {
+    fn custom_settings_override_host_resolv_conf() {
         let (dns, search) = (texts(&["192.0.2.53"]), texts(&["example.com"]));
         let of_the_host = |dns: &[String], search: &[String]| {
             let names = Names { of_the_host: true, ..names(&[], dns, search) };
@@ -340,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_renewed_unless_it_is_somebodys_own_whatever_the_hosts_says_by_now() {
+    fn updates_only_unmodified_files() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("resolv.conf");
         let (other, none) = ([Ipv4Addr::new(10, 8, 0, 1)], []);
@@ -355,16 +356,16 @@ mod tests {
         assert_eq!(fs::read_to_string(&path).unwrap(), "nameserver 192.0.2.9\n");
     }
 
-    /// Which a container does to hold up or fill up whoever reads them.
+    /// A container could do either to block the agent or exhaust its memory.
     #[test]
-    fn a_file_that_is_leased_or_has_grown_is_left_alone() {
+    fn skips_leased_or_oversized_files() {
         let dir = tempfile::tempdir().unwrap();
         let (other, none) = ([Ipv4Addr::new(10, 8, 0, 1)], []);
         let (before, now) = (names(&GATEWAY, &[], &none), names(&other, &[], &none));
         let written = write(dir.path(), &before).unwrap();
         let [hosts, resolver] = [1, 2].map(|index| written[index].0.clone());
         File::options().write(true).open(&hosts).unwrap().set_len(1 << 40).unwrap();
-        // A lease for writing (F_SETLEASE, F_WRLCK) that its holder does not give up.
+        // Take a write lease (F_SETLEASE, F_WRLCK) and never release it.
         let hold = "$SIG{IO} = 'IGNORE'; open F, '<', $ARGV[0]; fcntl(F, 1024, 1) || die $!; \
                     $| = 1; print 'held'; sleep 100";
         let mut holder = std::process::Command::new("perl")
@@ -385,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_with_dots_is_known_by_its_first_part_too() {
+    fn hosts_includes_short_hostname() {
         let address = [IpAddr::from([10, 9, 0, 2])];
         for (hostname, domainname, expected) in [
             ("web", "", "10.9.0.2\tweb"),
@@ -398,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn the_node_has_a_name_where_there_is_a_way_to_it() {
+    fn resolves_host_gateway_when_reachable() {
         let extra_hosts = texts(&["node.example=host-gateway"]);
         let line = |nameservers: &[Ipv4Addr], of_the_host| {
             let names =

@@ -1,5 +1,5 @@
-//! Health checks, as Docker runs them: a command in the container at an interval; so many failures
-//! in a row make it unhealthy; failures in the start period don't count.
+//! Docker-compatible health checks. A command runs in the container at an interval, and consecutive
+//! failures mark it unhealthy. Failures during the start period are not counted.
 
 use std::pin::pin;
 use std::time::{Duration, SystemTime};
@@ -17,18 +17,19 @@ const INTERVAL: Duration = Duration::from_secs(30);
 const START_INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(30);
 const RETRIES: u32 = 3;
-/// Between the first checks of a container that is not healthy yet; doubles with each.
+/// Initial delay between checks of a container that is not healthy yet. Doubles after each check.
 const EARLY: Duration = Duration::from_millis(100);
-/// Between two checks at the least, where the image alone asks for less: part of their work is the agent's, beyond all limits.
+/// Minimum interval that an image may set. Part of each check runs in the agent, outside the
+/// container's resource limits.
 const IMAGES_SHORTEST: Duration = Duration::from_millis(250);
-/// Between two reports of checks that fail.
+/// Minimum interval between reports of failing checks.
 const QUIET: Duration = Duration::from_secs(1);
-/// Between two looks at whether a container is paused.
+/// Interval for polling whether the container is paused.
 const GLANCE: Duration = Duration::from_millis(100);
-/// Docker keeps as much of a check's output.
+/// Maximum bytes of check output to keep, as in Docker.
 const MAX_OUTPUT: usize = 4096;
 
-/// What to run and how often.
+/// A resolved health check command and its timing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Check {
     args: Vec<String>,
@@ -39,25 +40,26 @@ pub(crate) struct Check {
     retries: u32,
 }
 
-/// A change of mind.
+/// A health status update.
 pub(crate) enum Verdict {
     Healthy,
-    /// Not healthy yet, with the last check's output: one that was not told before, and at the most
-    /// one a second.
+    /// Not healthy yet, with the last check's output. Sent only if the output changed, and at most
+    /// once per second.
     NotYet(String),
-    /// With the last check's output.
+    /// Unhealthy, with the last check's output.
     Unhealthy(String),
 }
 
 impl Check {
-    /// The service's check, with what it leaves open from the image's; none when there is none.
+    /// Merges the spec's health check with the image's defaults. Returns `None` if there is no
+    /// check or it is disabled.
     pub(crate) fn of(spec: &ContainerSpec, image: Option<&HealthCheck>) -> Option<Self> {
         let check = spec.healthcheck.clone().unwrap_or_default();
         let image = image.cloned().unwrap_or_default();
         let test = if check.test.is_empty() { &image.test } else { &check.test };
         let args = match &test[..] {
             [kind, args @ ..] if kind == "CMD" && !args.is_empty() => args.to_vec(),
-            // Words behind the line are its $0, $1 and on, as with Docker.
+            // As in Docker, further words become the shell's $0, $1 and so on.
             [kind, line @ ..] if kind == "CMD-SHELL" && !line.is_empty() => {
                 [&["/bin/sh".to_owned(), "-c".to_owned()][..], line].concat()
             }
@@ -81,13 +83,14 @@ impl Check {
         })
     }
 
-    /// Whether a failure is one. Docker's first check comes after an interval: those before it are only there to
-    /// find early what is up early, and a program needs a moment to open its port.
+    /// Returns whether a failure counts toward the retry limit. Docker first checks after one
+    /// interval, so earlier checks serve only to detect readiness sooner.
     fn counts(&self, elapsed: Duration, was_healthy: bool) -> bool {
         was_healthy || elapsed >= self.interval.max(self.start_period)
     }
 
-    /// Until the next check, with one when the first interval is over. `early`: for those before it.
+    /// Returns the delay until the next check. `early` applies during the first interval, at whose
+    /// end a check always runs.
     fn pause(&self, elapsed: Duration, was_healthy: bool, early: Duration) -> Duration {
         if was_healthy {
             return self.interval;
@@ -103,7 +106,7 @@ impl Check {
     }
 }
 
-/// What was last told of checks that fail.
+/// The last reported failure, for deduplication and rate limiting.
 #[derive(Default)]
 struct Told {
     text: String,
@@ -111,7 +114,8 @@ struct Told {
 }
 
 impl Told {
-    /// Whether it is to be told. What comes too soon is left to the checks that follow.
+    /// Returns whether to report `output`, and records it if so. Rate-limited output is left for a
+    /// later check.
     fn is_news(&mut self, output: &str, now: Instant) -> bool {
         let too_soon = self.at.is_some_and(|at| now.duration_since(at) < QUIET);
         if too_soon || (self.at.is_some() && self.text == output) {
@@ -123,8 +127,8 @@ impl Told {
     }
 }
 
-/// Checks until nobody listens any more. The first check comes at
-/// once: a service that is up early is in use early.
+/// Runs health checks until the receiver is dropped. The first check runs immediately, so that a
+/// fast service gets traffic early.
 pub(crate) async fn run(node: Node, id: String, check: Check, verdicts: mpsc::Sender<Verdict>) {
     node.checks.forget(&id);
     let started = Instant::now();
@@ -150,7 +154,8 @@ pub(crate) async fn run(node: Node, id: String, check: Check, verdicts: mpsc::Se
                 {
                     return;
                 }
-                // Each one tells, with what the check said last; most listeners hear one only.
+                // Report every failure with its output, although most receivers stop after the
+                // first.
                 if failures >= check.retries {
                     was_healthy = false;
                     if verdicts.send(Verdict::Unhealthy(output)).await.is_err() {
@@ -159,7 +164,7 @@ pub(crate) async fn run(node: Node, id: String, check: Check, verdicts: mpsc::Se
                 }
             }
         }
-        // Each verdict is written to the disk, however short the interval is.
+        // Limit the rate, because each update is written to disk.
         let least = if failures >= check.retries { QUIET } else { Duration::ZERO };
         tokio::time::sleep(check.pause(started.elapsed(), was_healthy, early).max(least)).await;
         early = early.saturating_mul(2);
@@ -173,7 +178,8 @@ async fn probe(node: &Node, id: &str, check: &Check) -> Result<(), String> {
         let mut asking = pin!(ask(node, id, check));
         tokio::select! {
             said = &mut asking => break (started_at, said),
-            // Who was made to stand still, as for a commit, is not ill for being late.
+            // Discard the result if the container was paused during the check, for example by a
+            // commit.
             () = until_paused(node, id, true) => drop(asking.await),
         }
     };
@@ -195,7 +201,7 @@ async fn until_paused(node: &Node, id: &str, is_paused: bool) {
     }
 }
 
-/// The exit code, and what it has written.
+/// Runs the check command and returns its exit code and output.
 async fn ask(node: &Node, id: &str, check: &Check) -> Result<(i32, String), String> {
     let request = ExecRequest {
         args: check.args.clone(),
@@ -206,7 +212,7 @@ async fn ask(node: &Node, id: &str, check: &Check) -> Result<(i32, String), Stri
     let result = loop {
         let (runtime, id, request) = (node.runtime.clone(), id.to_owned(), request.clone());
         match tokio::task::spawn_blocking(move || runtime.exec(&id, &request)).await {
-            // That the agent has no descriptor to ask by says nothing of the container.
+            // The agent running out of descriptors does not make the container unhealthy.
             Ok(Err(shoal_runtime::RuntimeError::Shim { source, .. }))
                 if source.raw_os_error() == Some(nix::errno::Errno::EMFILE as i32) =>
             {
@@ -216,7 +222,7 @@ async fn ask(node: &Node, id: &str, check: &Check) -> Result<(i32, String), Stri
         }
     };
     match result {
-        Ok(Ok(result)) if result.timed_out => Err(format!("no answer within {:?}", check.timeout)),
+        Ok(Ok(result)) if result.timed_out => Err(format!("timed out after {:?}", check.timeout)),
         Ok(Ok(result)) => {
             Ok((result.exit_code, String::from_utf8_lossy(&result.output).into_owned()))
         }
@@ -225,7 +231,7 @@ async fn ask(node: &Node, id: &str, check: &Check) -> Result<(i32, String), Stri
     }
 }
 
-/// How a command in the container has failed, in words.
+/// Formats a failed command's exit code and output.
 pub(super) fn failure(code: i32, output: &str) -> String {
     match output.trim() {
         "" => format!("exit code {code}"),
@@ -238,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_image_is_not_checked_without_a_pause() {
+    fn clamps_image_interval_to_minimum() {
         let (test, interval) = (vec!["CMD".into(), "true".into()], Duration::from_nanos(1));
         let image = HealthCheck { test, interval, ..HealthCheck::default() };
         let check = Check::of(&ContainerSpec::default(), Some(&image)).unwrap();
@@ -246,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_count_from_when_dockers_first_check_would_come() {
+    fn counts_failures_only_after_first_interval() {
         for (interval, start_period, expected) in
             [(30, 0, [30, 60, 90]), (1, 0, [1, 2, 3]), (10, 25, [25, 35, 45])]
         {
@@ -271,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shell_runs_the_first_word_with_those_behind_it_as_its_arguments() {
+    fn passes_extra_words_as_shell_arguments() {
         for (test, expected) in [
             ("CMD,a,b", "a,b"),
             ("CMD-SHELL,a b", "/bin/sh,-c,a b"),
@@ -288,13 +294,13 @@ mod tests {
     }
 
     #[test]
-    fn a_check_that_says_nothing_is_told_by_its_code() {
+    fn failure_without_output_shows_exit_code() {
         assert_eq!(failure(1, "refused\n"), "exit code 1: refused");
         assert_eq!(failure(1, " \n"), "exit code 1");
     }
 
     #[test]
-    fn a_failing_check_is_told_when_it_says_something_else_and_once_a_second() {
+    fn deduplicates_and_rate_limits_failure_reports() {
         let mut told = Told::default();
         let start = Instant::now();
         for (output, milliseconds, expected) in [

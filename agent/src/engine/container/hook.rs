@@ -1,5 +1,5 @@
-//! Commands that are run in a container beside its own: once it has started, and before it is told to stop
-//! (compose specification, "post_start" and "pre_stop").
+//! Lifecycle hooks that run in a container after it starts and before it is stopped (Compose
+//! specification, "post_start" and "pre_stop").
 
 use std::time::Duration;
 
@@ -10,15 +10,16 @@ use super::health::failure;
 use super::start::blocking;
 use crate::engine::node::Node;
 
-/// Of what a hook writes.
+/// Maximum bytes of hook output to keep.
 const MAX_OUTPUT: usize = 4096;
-/// For the word that it has ended.
+/// Extra time after a hook's timeout for its result to arrive.
 const ANSWER: Duration = Duration::from_secs(1);
 
-/// Runs them one after the other. Each has so much time; none: as much as it takes.
+/// Runs hooks in order. `limit` is the timeout of each hook, if any.
 ///
 /// # Errors
-/// The first that fails, in words; those after it are not run.
+///
+/// Returns a description of the first failure. Later hooks are not run.
 pub(crate) async fn run(
     node: &Node,
     id: &str,
@@ -29,7 +30,7 @@ pub(crate) async fn run(
     for hook in hooks {
         let request = ExecRequest {
             args: hook.command.clone(),
-            // A name alone takes nothing away: the container has its variables.
+            // Ignore names without a value: hooks cannot unset the container's variables.
             env: hook.env.iter().filter(|one| one.contains('=')).cloned().collect(),
             cwd: hook.working_dir.clone(),
             user: hook.user.clone(),
@@ -40,17 +41,19 @@ pub(crate) async fn run(
         };
         let (runtime, own) = (node.runtime.clone(), id.to_owned());
         let result = blocking(move || runtime.exec(&own, &request));
-        // The container can make who keeps the time there hang.
+        // Enforce the timeout here too, because the container can stall the process that normally
+        // does.
         let patience = limit.map_or(Duration::MAX, |limit| limit.saturating_add(ANSWER));
         let result = tokio::select! {
             result = tokio::time::timeout(patience, result) => result,
-            // Among another's processes only its shim ends a hook with the command.
+            // In a shared PID namespace, only the shim kills the hook when the container exits, so
+            // handle a lost shim.
             Ok(None) = node.runtime.wait(id) => {
-                return Err(format!("{kind} hook {:?}: the container has ended", hook.command.join(" ")));
+                return Err(format!("{kind} hook {:?}: the container has exited", hook.command.join(" ")));
             }
         };
         let words = match result {
-            Err(_) | Ok(Ok(ExecResult { timed_out: true, .. })) => "it took too long".to_owned(),
+            Err(_) | Ok(Ok(ExecResult { timed_out: true, .. })) => "timed out".to_owned(),
             Ok(Ok(result)) if result.exit_code == 0 => continue,
             Ok(Ok(result)) => failure(result.exit_code, &String::from_utf8_lossy(&result.output)),
             Ok(Err(error)) => error.to_string(),

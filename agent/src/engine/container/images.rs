@@ -1,5 +1,5 @@
-//! Images that a container has mounted. Each is held, by a snapshot that nobody writes to, from before a run until
-//! its end: the image may get another meaning, or be removed, meanwhile.
+//! Image mounts. An unused snapshot pins each mounted image while the container runs, because the
+//! image may be retagged or removed.
 
 use std::path::Path;
 use std::str::FromStr;
@@ -14,17 +14,17 @@ use super::mounts::wanted;
 use crate::engine::node::{Node, Volumes};
 use crate::host;
 
-/// Digits of an id as lists show it.
+/// Length of a short image ID.
 const SHORT_ID: usize = 12;
 
-/// The images that a container mounts.
+/// Returns the names of the images that a container mounts.
 pub(crate) fn mounted(spec: &ContainerSpec) -> impl Iterator<Item = &str> {
     let images = spec.mounts.iter().filter(|mount| mount.r#type() == MountType::Image);
     images.map(|mount| mount.source.as_str())
 }
 
-/// The image on this node that a spec means. A short name like `db` is not the start of an id there: an image's maker
-/// can choose that.
+/// Resolves an image name from a spec locally. A short hex name such as `db` is never treated as an
+/// ID prefix, which an image's author could choose.
 pub(crate) async fn here(node: &Node, name: &str) -> Result<Option<Image>, ImageError> {
     let found = match name.len() < SHORT_ID && name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         true => node.images.resolve(&format!("{name}:latest")).await?,
@@ -33,13 +33,14 @@ pub(crate) async fn here(node: &Node, name: &str) -> Result<Option<Image>, Image
     Ok(found.filter(|image| !is_wrong_one(name, &image.manifest_digest, &image.platform)))
 }
 
-/// Whether a name has the digest of an index, and that image of it is for another platform: a build may have fetched it.
+/// Returns whether `name` pins an index digest and the local image is that index's variant for
+/// another platform, as a build may have pulled.
 pub(crate) fn is_wrong_one(name: &str, manifest: &Digest, platform: &Platform) -> bool {
     let is_of_index = |name: Reference| name.digest().is_some_and(|digest| digest != manifest);
     name.parse().is_ok_and(is_of_index) && host::platform().rank(platform).is_none()
 }
 
-/// An image that is here, or that its registry has.
+/// Returns a local image, pulling it if it is missing.
 pub(crate) async fn provide(node: &Node, name: &str, logins: &Logins) -> Result<Image, String> {
     let failed = |error: &dyn std::fmt::Display| format!("the mounted image {name}: {error}");
     match here(node, name).await.map_err(|error| failed(&error))? {
@@ -52,7 +53,7 @@ pub(crate) async fn provide(node: &Node, name: &str, logins: &Logins) -> Result<
     }
 }
 
-/// Holds them for a run that is about to begin.
+/// Pins the mounted images before the container starts.
 pub(super) async fn hold(
     node: &Node,
     id: &str,
@@ -60,7 +61,7 @@ pub(super) async fn hold(
     image: &ImageConfiguration,
 ) -> Result<(), String> {
     for mount in wanted(spec, image)?.iter().filter(|one| one.r#type() == MountType::Image) {
-        // A task's is here: it was pulled with the service's own login.
+        // A task's images were already pulled with the service's credentials.
         let mounted = provide(node, &mount.source, &node.logins(None)).await?;
         let held = node.images.prepare_snapshot(&holder(id, mount), &mounted).await;
         held.map_err(|error| error.to_string())?;
@@ -68,7 +69,7 @@ pub(super) async fn hold(
     Ok(())
 }
 
-/// Lets go of them after a run.
+/// Unpins the mounted images after the container exits.
 pub(crate) async fn release(node: &Node, id: &str) -> Result<(), shoal_image::ImageError> {
     for held in node.images.snapshots_of(&format!("{id}-")) {
         node.images.remove_snapshot(&held).await?;
@@ -76,7 +77,7 @@ pub(crate) async fn release(node: &Node, id: &str) -> Result<(), shoal_image::Im
     Ok(())
 }
 
-/// The container that holds an image by that snapshot; none for its own files.
+/// Returns the container that pins an image with this snapshot, or `None` for a rootfs snapshot.
 pub(crate) fn holder_of(snapshot: &str) -> Option<&str> {
     Volumes::owner(snapshot)
 }
@@ -85,10 +86,10 @@ fn holder(container: &str, mount: &Mount) -> String {
     Volumes::anonymous(container, &mount.target)
 }
 
-/// What the runtime is to mount, while the image is held.
+/// Returns the OCI mount for a pinned image.
 pub(super) fn mount(node: &Node, container: &str, mount: &Mount) -> Result<OciMount, String> {
     let layers = node.images.layers(&holder(container, mount));
-    let layers = layers.ok_or_else(|| format!("the mounted image {} is gone", mount.source))?;
+    let layers = layers.ok_or_else(|| format!("the mounted image {} no longer exists", mount.source))?;
     let built = spec::image(&mount.source, &layers, &mount.subpath, Path::new(&mount.target));
     built.map_err(|error| error.to_string())
 }
@@ -98,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_digest_of_an_index_means_no_image_of_another_platform() {
+    fn index_digest_does_not_match_other_platform() {
         let (index, manifest) = (Digest::of(b"index"), Digest::of(b"manifest"));
         let other = "linux/s390x".parse().unwrap();
         assert!(is_wrong_one(&format!("db:1@{index}"), &manifest, &other));

@@ -1,4 +1,4 @@
-//! What a container may use of its node.
+//! Container resource limits.
 
 use std::path::Path;
 
@@ -7,26 +7,27 @@ use shoal_runtime::spec::{BlockIo, ContainerOptions, DeviceRate};
 
 use super::devices;
 
-/// As Docker's.
+/// Minimum memory limit in bytes, as in Docker.
 const LEAST_MEMORY: i64 = 6 << 20;
 
-/// Puts the limits into the options.
+/// Validates the limits and copies them into `options`.
 ///
 /// # Errors
-/// Some that can't be, or not together.
+///
+/// Returns an error if a limit is out of range or conflicts with another.
 pub(crate) fn limit(
     options: &mut ContainerOptions,
     limits: &ContainerLimits,
 ) -> Result<(), String> {
     let swap = limits.memory_swap_bytes;
     if swap > 0 && swap < limits.memory_bytes {
-        return Err("the limit of memory and swap together is below the memory's".to_owned());
+        return Err("the memory-swap limit must not be lower than the memory limit".to_owned());
     }
     if limits.memory_bytes > 0 && limits.memory_bytes < LEAST_MEMORY {
-        return Err("a memory limit is 6m at the least: no container starts with less".to_owned());
+        return Err("the memory limit must be at least 6m".to_owned());
     }
     if limits.nano_cpus > 0 && limits.cpu_quota > 0 {
-        return Err("cpus and cpu-quota say the same: give one of them".to_owned());
+        return Err("cpus and cpu-quota cannot both be set".to_owned());
     }
     options.memory_limit = limits.memory_bytes;
     options.memory_swap = swap;

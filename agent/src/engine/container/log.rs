@@ -1,4 +1,4 @@
-//! Where a container's output goes: the log drivers, in Docker's words.
+//! Maps Docker's log drivers and options to the runtime's log configuration.
 
 use std::path::{Path, PathBuf};
 
@@ -6,14 +6,15 @@ use shoal_proto::spec::log;
 use shoal_proto::v1::{ContainerSpec, LogDriver};
 use shoal_runtime::LogConfig;
 
-/// As Docker's json-file driver is best set.
+/// Default maximum size of one log file in bytes.
 const MAX_SIZE: u64 = 20 << 20;
 const MAX_FILES: u32 = 3;
 
-/// What the driver and its options come to, for a log at that path.
+/// Returns the log configuration for a container that logs to `path`.
 ///
 /// # Errors
-/// A driver or an option that there is not, or that this host can't do.
+///
+/// Returns an error if the driver or an option is unknown or unsupported on this host.
 pub(super) fn config(
     spec: &ContainerSpec,
     id: &str,
@@ -50,7 +51,8 @@ pub(super) fn config(
     Ok(config)
 }
 
-/// Docker's names for the fields (its documentation, "Journald logging driver").
+/// Formats the journal fields, using Docker's names (see its "Journald logging driver"
+/// documentation).
 fn journal_fields(spec: &ContainerSpec, driver: &LogDriver, id: &str, name: &str) -> String {
     let short = super::short(id);
     let tag = driver.options.get("tag").cloned().unwrap_or_else(|| short.clone());
@@ -71,7 +73,8 @@ fn journal_fields(spec: &ContainerSpec, driver: &LogDriver, id: &str, name: &str
         .collect()
 }
 
-/// The journal takes capital letters, digits and `_`, which is not first (systemd.journal-fields(7)).
+/// Converts a name to a journal field name: uppercase letters, digits and `_`, with no leading `_`
+/// (systemd.journal-fields(7)).
 fn journal_name(text: &str) -> String {
     let letter = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
     text.chars().map(letter).collect::<String>().trim_start_matches('_').to_owned()

@@ -1,6 +1,9 @@
-//! What a container mounts of the host's. Whoever can write to a folder, or has his image fill it, could put a link to anything of
-//! the host's on the way to a source. So the path of each is walked once, its links are judged by what this container can write to
-//! and by what any on the node has been able to, and the place that it has led to is made, filled and mounted by no link.
+//! Protects host mount sources from symlink attacks.
+//!
+//! A container that can write to a directory, or whose image populates it, can plant a symlink that
+//! redirects a mount source to any host path. Each source is therefore resolved once, and its
+//! symlinks are checked against the directories writable by this container or by any earlier one on
+//! the node. The resolved path is then created, populated and mounted without following symlinks.
 
 mod writable_dirs;
 
@@ -19,39 +22,42 @@ use super::mounts::{clean, has_own_users, volume};
 use super::payloads;
 use crate::engine::node::{Node, Volumes};
 
-/// Files that every container is given.
+/// Files injected into every container.
 const OWN_FILES: [&str; 3] = ["/etc/hostname", "/etc/hosts", "/etc/resolv.conf"];
 
 /// The sources of one container's mounts.
 pub(super) struct Sources<'a> {
     node: &'a Node,
     all: &'a [Mount],
-    /// Of those that are made of something of the host's.
+    /// Sources of the mounts that are backed by a host path.
     of_host: Vec<Source<'a>>,
-    /// The folders that it can leave links in, also at their second places.
+    /// Directories in which the container can create symlinks, including their aliases.
     writable: Shared,
-    /// Those second places: where else the host shows such a folder, or a part of it.
+    /// Aliases of the writable directories: other host paths at which all or part of them is
+    /// mounted.
     elsewhere: Shared,
     host: MountTable,
-    /// Places in the container where the host has a mount that does not come along (`o=bind`).
+    /// Container paths of host submounts that a non-recursive bind (`o=bind`) omits.
     left_out: Vec<PathBuf>,
-    /// Places in the container of the files that it is given.
+    /// Container paths of the injected files.
     files: Vec<PathBuf>,
     has_own_users: bool,
-    /// Paths with links that were let through, each with its place.
+    /// Approved paths that contain symlinks, with their resolved targets.
     allowed: RefCell<BTreeSet<(String, String)>>,
 }
 
-/// One of them.
+/// The host path of one mount.
 struct Source<'a> {
     mount: &'a Mount,
     path: PathBuf,
-    /// Not judged yet. Why it leads nowhere counts only when it is asked for.
+    /// The resolved but unchecked path. A resolution error is reported only when the source is
+    /// used.
     way: Result<Way, String>,
 }
 
 impl Source<'_> {
-    /// The folder that the container can leave links in by it. The host's own do not count, but parts of them do.
+    /// Returns the directory in which this mount lets the container create symlinks. Host system
+    /// directories are exempt, but their subpaths are not.
     fn writable_folder(&self) -> Option<PathBuf> {
         let way = self.way.as_ref().ok().filter(|_| takes_links(self.mount))?;
         let place = if way.is_magic { way.place.canonicalize().ok()? } else { way.place.clone() };
@@ -60,10 +66,11 @@ impl Source<'_> {
 }
 
 impl<'a> Sources<'a> {
-    /// `all` are the container's mounts, whose volumes are there.
+    /// Resolves the sources of `all` of a container's mounts. Their volumes must exist.
     ///
     /// # Errors
-    /// The host's mounts can't be read.
+    ///
+    /// Returns an error if the host's mount table cannot be read.
     pub(super) fn of(
         node: &'a Node,
         container: &str,
@@ -81,7 +88,7 @@ impl<'a> Sources<'a> {
         let folders: Vec<PathBuf> = of_host.iter().filter_map(Source::writable_folder).collect();
         let leaves_links = !folders.is_empty() || all.iter().any(is_listed);
         let host = if leaves_links { MountTable::read() } else { Ok(MountTable::default()) };
-        let host = host.map_err(|error| format!("read {}: {error}", MountTable::FILE))?;
+        let host = host.map_err(|error| format!("cannot read {}: {error}", MountTable::FILE))?;
         let real = folders.iter().filter_map(|folder| folder.canonicalize().ok());
         let elsewhere: Vec<PathBuf> =
             real.flat_map(|folder| other_places(&host, &folder)).collect();
@@ -107,22 +114,25 @@ impl<'a> Sources<'a> {
         })
     }
 
-    /// The way to that of a mount; none where it is nothing of the host's.
+    /// Returns the checked source path of a mount, or `None` if it has no host path.
     ///
     /// # Errors
-    /// It leads nowhere, or by a link that may be a container's further than that could go itself.
+    ///
+    /// Returns an error if the path cannot be resolved, or if a symlink that a container could have
+    /// created points beyond that container's access.
     pub(super) fn find(&self, mount: &Mount) -> Result<Option<Way>, String> {
-        // A device's description may have a mount at the same place.
+        // Also compare the source, because a CDI mount may have the same target.
         let is_it = |one: &Mount| (&one.target, &one.source) == (&mount.target, &mount.source);
         let source = self.of_host.iter().find(|one| is_it(one.mount));
         let judged = source.map(|source| self.judge(&source.path, source.way.clone()?));
         judged.transpose().map_err(|words| format!("bind mount: {words}"))
     }
 
-    /// The same to any path of the host's that the container is given.
+    /// Resolves and checks any other host path passed to the container.
     ///
     /// # Errors
-    /// As [`Self::find`].
+    ///
+    /// See [`Self::find`].
     pub(super) fn at(&self, path: &Path) -> Result<Way, String> {
         self.judge(path, walk(path)?)
     }
@@ -130,18 +140,20 @@ impl<'a> Sources<'a> {
     fn judge(&self, path: &Path, way: Way) -> Result<Way, String> {
         let own = way.links.iter().find_map(|link| self.against_own(&link.path, &way));
         let Some(why) = own.or_else(|| self.against_others(path, &way)) else { return Ok(way) };
-        Err(format!("{}: {why}; if the link is yours, name what it leads to", path.display()))
+        Err(format!("{}: {why}; if you trust the symlink, specify its target instead", path.display()))
     }
 
-    /// What speaks against a link that the container itself may have made. Replicas on other nodes are in no list here.
+    /// Returns the reason to reject a symlink that this container could have created. This also
+    /// covers replicas on other nodes, which the node's list does not.
     fn against_own(&self, link: &Path, way: &Way) -> Option<String> {
         let mut around = link.ancestors().skip(1).filter(|folder| self.writable.has(folder));
         let folder = around.next()?;
         let shown = folder.display();
         if way.is_magic || !way.place.starts_with(folder) {
-            return Some(format!("a link leads out of {shown}, which the container can write to"));
+            return Some(format!("a symlink points outside {shown}, which the container can write to"));
         }
-        // The outer one of two may be less open to the container than its mount says, and with users of its own any is.
+        // With nested mounts or a user namespace, the container may have less access to the
+        // directory than its mount suggests.
         let is_nested = around.next().is_some();
         (is_nested
             || self.elsewhere.has(folder)
@@ -149,17 +161,20 @@ impl<'a> Sources<'a> {
             || self.has_guarded_part(folder))
         .then(|| {
             format!(
-                "there is a link on the way in {shown}, of which the container can write to a part"
+                "the path contains a symlink in {shown}, which the container can only partly \
+                 write to"
             )
         })
     }
 
-    /// What speaks against links that any container of the node may have made. A source that was let lead to a place does so for good:
-    /// what has run starts again after a reboot, whoever has had the folder around it since.
+    /// Returns the reason to reject symlinks that any container on the node could have created.
+    /// Approval of a source and its target is permanent, so that a container can restart after a
+    /// reboot even if others have since mounted the parent directory.
     fn against_others(&self, path: &Path, way: &Way) -> Option<String> {
         let entry = pair(path, &way.place).filter(|_| !way.is_magic && !way.links.is_empty());
         let folder = self.node.written.ask(|list| {
-            // The answer stays the same while the list grows: what is mounted is also listed.
+            // Remember approvals so that the result is stable while the list grows. Everything that
+            // is mounted is then also listed.
             let is_known =
                 |entry| list.sources.contains(entry) || self.allowed.borrow().contains(entry);
             let is_known = entry.as_ref().is_some_and(is_known);
@@ -170,15 +185,17 @@ impl<'a> Sources<'a> {
             return None;
         };
         Some(format!(
-            "a link leads out of {}, which a container has had, or to a part of it that was kept from one",
+            "a container has had write access to {}, and a symlink in it points outside it or to \
+             a part hidden from that container",
             folder.display()
         ))
     }
 
-    /// What the runtime takes for a mount of what a way has led to: a source, and options.
+    /// Returns the source path and mount options for a resolved source.
     ///
     /// # Errors
-    /// As [`Self::part`].
+    ///
+    /// See [`Self::part`].
     pub(super) fn mounted(
         &self,
         mount: &Mount,
@@ -189,10 +206,12 @@ impl<'a> Sources<'a> {
         Ok((way.place, options))
     }
 
-    /// The options for the part of a volume that is asked for, if any; `files` are all of that.
+    /// Returns the mount options for a volume's subpath, if any. `files` is the volume's root.
     ///
     /// # Errors
-    /// A link leads out of the volume, or may be of a container that has had only a part of it.
+    ///
+    /// Returns an error if a symlink points outside the volume, or could have been created by a
+    /// container with access to only part of it.
     pub(super) fn part(&self, mount: &Mount, files: &Path) -> Result<Vec<String>, String> {
         if mount.subpath.is_empty() || mount.r#type() != MountType::Volume {
             return Ok(Vec::new());
@@ -200,20 +219,22 @@ impl<'a> Sources<'a> {
         let refuse = |why: &str| format!("volume at {}: {} {why}", mount.target, mount.subpath);
         let top = walk(files)?.place;
         let way = Way::of(&top.join(&mount.subpath));
-        let way = way.map_err(|error| refuse(&format!("can't be reached in it: {error}")))?;
+        let way = way.map_err(|error| refuse(&format!("cannot be resolved in the volume: {error}")))?;
         let part = way.place.strip_prefix(&top).ok().filter(|_| !way.is_magic);
-        let part = part.ok_or_else(|| refuse("leads out of it"))?;
+        let part = part.ok_or_else(|| refuse("resolves outside the volume"))?;
         let is_own = way.links.iter().any(|link| self.is_of_another_mount(&link.path, mount));
         if is_own || self.against_others(&top.join(&mount.subpath), &way).is_some() {
             return Err(refuse(
-                "has a link on the way, where a container can write; if it is yours, name what it leads to",
+                "contains a symlink in a container-writable directory; if you trust the symlink, \
+                 specify its target instead",
             ));
         }
-        let part = part.to_str().ok_or_else(|| refuse("leads to a name that is no text"))?;
+        let part = part.to_str().ok_or_else(|| refuse("resolves to a path that is not valid UTF-8"))?;
         Ok(spec::part(part).into_iter().chain([spec::NO_LINKS.to_owned()]).collect())
     }
 
-    /// Whether the container can have made a link in that mount's volume by another mount, of whatever kind.
+    /// Returns whether the container could have created `link` in this mount's volume through
+    /// another mount.
     fn is_of_another_mount(&self, link: &Path, mount: &Mount) -> bool {
         let is_same = |one: &&Mount| (one.r#type, &one.source) == (mount.r#type, &mount.source);
         let mut same = self.all.iter().filter(is_same);
@@ -223,24 +244,26 @@ impl<'a> Sources<'a> {
             || link.ancestors().skip(1).any(|folder| others.has(folder))
     }
 
-    /// Whether the container is kept from a part of a folder that it can write to. A link that stays within the folder could lead
-    /// a further mount there.
+    /// Returns whether part of a writable directory is hidden from the container. A symlink within
+    /// the directory could redirect another mount to that part.
     fn has_guarded_part(&self, folder: &Path) -> bool {
         let folder = Shared::of([folder]);
         let within = self.of_host.iter().filter(|one| one.way.iter().any(|way| folder.is_on(way)));
-        // What it may only read is all guarded, though the image's links are there.
+        // A read-only volume counts as fully protected, although it can contain the image's
+        // symlinks.
         let is_filled_alone = |outer| takes_links(outer) && !is_writable(outer);
         let mut within = within.map(|one| one.mount);
         within.any(|outer| is_filled_alone(outer) || !self.guarded_parts(outer).is_empty())
     }
 
-    /// What it is kept from of a mount's source, as paths from that: by what is mounted over them. An empty one stands for parts that
-    /// can't be named.
+    /// Returns the relative paths in a mount's source that other mounts hide from the container. An
+    /// empty path means that they cannot be determined.
     fn guarded_parts(&self, outer: &Mount) -> Vec<PathBuf> {
         if !outer.recursive.is_empty() || !outer.subpath.is_empty() {
             return vec![PathBuf::new()];
         }
-        // Targets are clean, and their text is compared far faster than their parts.
+        // Targets are normalized, so prefilter with a string comparison, which is much faster than
+        // comparing components.
         let others = self
             .all
             .iter()
@@ -257,9 +280,10 @@ fn walk(path: &Path) -> Result<Way, String> {
     Way::of(path).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// The folder in which a container may have left a link, if the way leads to more than that one had.
+/// Returns the container-writable directory that holds `link`, if the path resolves beyond what
+/// that container could access.
 fn overstepped(list: &Written, link: &Link, way: &Way) -> Option<PathBuf> {
-    // Those are not listed, nor is what was covered in them.
+    // Anonymous volumes and their hidden parts are not listed, so never trust symlinks in them.
     let is_anonymous = |folder: &&Path| {
         folder.file_name().and_then(|name| Volumes::owner(name.to_str()?)).is_some()
     };
@@ -272,12 +296,12 @@ fn overstepped(list: &Written, link: &Link, way: &Way) -> Option<PathBuf> {
     list.around(&link.path).filter(|_| !is_prior && !is_within).map(Path::to_owned)
 }
 
-/// As the list has them.
+/// Converts two paths to a list entry. Returns `None` unless both are UTF-8.
 fn pair(first: &Path, second: &Path) -> Option<(String, String)> {
     Some((first.to_str()?.to_owned(), second.to_str()?.to_owned()))
 }
 
-/// What a copy has to know of the mounts that were asked for.
+/// Returns the host source of each mount, for checks during a copy.
 pub(crate) fn origins(node: &Node, container: &str, spec: &ContainerSpec) -> Origins {
     let origin = |mount: &Mount| {
         let source = match volume(&node.volumes, container, mount) {
@@ -290,17 +314,20 @@ pub(crate) fn origins(node: &Node, container: &str, spec: &ContainerSpec) -> Ori
     Origins { list: node.written.copy().to_owned(), mounts }
 }
 
-/// As in Docker: `project/deploy/..` is the project, whatever becomes of `deploy`.
+/// Normalizes an absolute path lexically. As in Docker, `project/deploy/..` is `project` even if
+/// `deploy` is a symlink.
 pub(super) fn plain(path: PathBuf) -> PathBuf {
     if path.is_absolute() { clean(&path) } else { path }
 }
 
-/// Whether it can leave links in something that has a name.
+/// Returns whether the container can create symlinks in a named volume or host path through this
+/// mount.
 fn is_listed(mount: &Mount) -> bool {
     takes_links(mount) && !mount.source.is_empty()
 }
 
-/// An empty volume gets the image's links, also where it is only read.
+/// Returns whether the container can put symlinks in the mount. An empty volume receives the
+/// image's symlinks even if it is read-only.
 fn takes_links(mount: &Mount) -> bool {
     let is_filled =
         mount.r#type() == MountType::Volume && !mount.no_copy && mount.subpath.is_empty();
@@ -313,7 +340,7 @@ fn other_places(host: &MountTable, folder: &Path) -> Vec<PathBuf> {
     places
 }
 
-/// The host's mounts in a folder, by the places that they would have in a container that has the folder.
+/// Returns the container paths that the host's submounts under `folder` would have.
 fn mounts_below(host: &MountTable, folder: &Path, mount: &Mount) -> Vec<PathBuf> {
     let Ok(folder) = folder.canonicalize() else { return Vec::new() };
     let others = host.entries().iter().filter(|one| one.place != folder);
@@ -322,7 +349,7 @@ fn mounts_below(host: &MountTable, folder: &Path, mount: &Mount) -> Vec<PathBuf>
 }
 
 fn is_writable(mount: &Mount) -> bool {
-    // What the host mounts there later comes as it is.
+    // Mounts propagated from the host later are not read-only.
     let follows_host = !matches!(mount.propagation.as_str(), "" | "private" | "rprivate");
     !mount.read_only || mount.recursive == "writable" || follows_host
 }

@@ -1,4 +1,4 @@
-//! Mounts of a configuration, as the runtime takes them.
+//! Converts a container spec's mounts to OCI mounts and prepares its volumes.
 
 use std::collections::BTreeMap;
 use std::os::fd::AsRawFd;
@@ -21,7 +21,7 @@ use super::mount_sources::{Sources, plain};
 use super::payloads;
 use crate::engine::node::{Node, Volumes};
 
-/// Without `.` and `..`, as the words say and whatever the links in the image.
+/// Removes `.` and `..` lexically, without resolving symlinks.
 pub(crate) fn clean(path: &Path) -> PathBuf {
     let mut cleaned = PathBuf::from("/");
     for part in path.components() {
@@ -34,12 +34,12 @@ pub(crate) fn clean(path: &Path) -> PathBuf {
     cleaned
 }
 
-/// All that is mounted for a container: what it asks for, and a volume of its own for each VOLUME of
-/// its image where it asks for nothing. Targets are clean, and what is mounted below another comes
-/// after it.
+/// Returns the spec's mounts plus an anonymous volume for each image VOLUME that they do not cover.
+/// Targets are normalized, and parents precede nested mounts.
 ///
 /// # Errors
-/// A target can't be one, or is there twice.
+///
+/// Returns an error if a target is invalid or duplicated.
 pub(crate) fn wanted(
     spec: &ContainerSpec,
     image: &ImageConfiguration,
@@ -72,16 +72,16 @@ fn target(text: &str) -> Result<PathBuf, String> {
     }
     match clean(Path::new(text)) {
         target if target == Path::new("/") => {
-            Err(format!("mount target {:?} is the root itself", excerpt(text)))
+            Err(format!("mount target {:?} must not be the root directory", excerpt(text)))
         }
         target if target.as_os_str().len() > MAX_PATH => {
-            Err(format!("mount target {:?} is longer than a path can be", excerpt(text)))
+            Err(format!("mount target {:?} is too long", excerpt(text)))
         }
         target => Ok(target),
     }
 }
 
-/// The volume that the mount is of; none when it is of none.
+/// Returns the name of a mount's volume, or `None` for other mount types.
 pub(crate) fn volume(volumes: &Volumes, container: &str, mount: &Mount) -> Option<String> {
     match (mount.r#type(), mount.source.as_str()) {
         (MountType::Volume, "") => Some(volumes.own_at(container, &mount.target)),
@@ -90,15 +90,15 @@ pub(crate) fn volume(volumes: &Volumes, container: &str, mount: &Mount) -> Optio
     }
 }
 
-/// A container's files, as the runtime mounts them.
+/// Converts a snapshot to the runtime's overlay rootfs.
 pub(crate) fn rootfs(snapshot: Snapshot) -> Rootfs {
     let Snapshot { lower, upper, work, is_volatile } = snapshot;
     Rootfs::Overlay { lower, upper, work, is_volatile }
 }
 
-/// Makes the volumes that are not there, mounts those whose files are elsewhere until the holder releases them,
-/// and finishes what was begun with them. Those of a new container that are empty get what its image has at
-/// their places, also where it may only read them.
+/// Creates missing volumes, mounts externally backed ones until `holder` releases them, and resumes
+/// any interrupted population. For a new container, empty volumes are populated from the image,
+/// even if they are mounted read-only.
 pub(crate) async fn provide_volumes(
     node: &Node,
     (id, holder): (&str, &str),
@@ -126,7 +126,7 @@ pub(crate) async fn provide_volumes(
         sources.list(&id)?;
         let mut held = Vec::new();
         let provided = volumes.into_iter().map(|(mount, mut files, name)| {
-            // What is filled is what is mounted.
+            // Populate through an open descriptor of the verified source directory.
             if let Some(source) = sources.find(mount)? {
                 let opened = source.open().map_err(|error| format!("volume {name}: {error}"))?;
                 files = format!("/proc/self/fd/{}", opened.as_raw_fd()).into();
@@ -139,9 +139,9 @@ pub(crate) async fn provide_volumes(
                 return Ok(None);
             }
             let filling = match is_new {
-                // What is a part of one is there already.
+                // A subpath must already exist, so it is never populated.
                 _ if mount.no_copy || !mount.subpath.is_empty() => Filling::Never,
-                // What its root is to own would be the host's root's.
+                // Files meant for the container's root would be owned by the host's root.
                 _ if has_own_users && node.volumes.is_of_host(&name) => Filling::Never,
                 true => Filling::New,
                 false => Filling::Begun,
@@ -155,16 +155,16 @@ pub(crate) async fn provide_volumes(
         filled.map_err(|error| error.to_string())
     };
     let provided = tokio::task::spawn_blocking(provide).await;
-    provided.unwrap_or_else(|error| Err(format!("the work ended early: {error}")))
+    provided.unwrap_or_else(|error| Err(format!("preparing volumes failed unexpectedly: {error}")))
 }
 
-/// Whether the container's root is nobody on the host.
+/// Returns whether the container runs in a user namespace.
 pub(super) fn has_own_users(node: &Node, spec: &ContainerSpec) -> bool {
     matches!(node.users.range(spec), Ok(Some(_)))
 }
 
-/// Makes the volumes of a new container. As in Docker they are filled then, not when it starts: what somebody
-/// has emptied since stays empty.
+/// Creates and populates a new container's volumes. As in Docker, this happens at creation, so a
+/// volume that is emptied later stays empty.
 pub(crate) async fn make_volumes(
     node: &Node,
     id: &str,
@@ -184,8 +184,8 @@ pub(crate) async fn make_volumes(
     provide_volumes(node, (id, id), spec, image, rootfs(snapshot.clone()), true).await
 }
 
-/// Whether the image has a file at a path, as far as that can be told without following links: those of an image would
-/// lead to the host's files.
+/// Returns whether the image has a regular file at `target`. Does not follow symlinks, which could
+/// resolve to host files.
 fn is_file(snapshot: &Snapshot, target: &str) -> bool {
     let (folder, name) = split(Path::new(target.trim_start_matches('/')));
     let look = |layer: &PathBuf| Folder::at(layer)?.plain(folder)?.look(name);
@@ -193,8 +193,8 @@ fn is_file(snapshot: &Snapshot, target: &str) -> bool {
     found.is_some_and(|found| kind(&found) == FileType::RegularFile)
 }
 
-/// What a container that does not run shows of its files: its layers, its volumes and what it has of the
-/// host's, as it does when it runs. Other images are mounted for a run alone.
+/// Returns the filesystem view of a stopped container: its layers, volumes and bind mounts. Image
+/// mounts exist only while it runs.
 pub(crate) fn stopped_files(
     node: &Node,
     id: &str,
@@ -208,14 +208,14 @@ pub(crate) fn stopped_files(
         if lasts(mount) {
             return Some(mount.clone());
         }
-        // What it hides of a folder stays hidden.
+        // Keep hiding whatever this mount covers in a volume or bind mount.
         let hides =
             all.iter().any(|one| lasts(one) && Path::new(&mount.target).starts_with(&one.target));
         let target = mount.target.clone();
         hides.then(|| Mount { r#type: MountType::Tmpfs.into(), target, ..Mount::default() })
     });
     let mounts: Vec<Mount> = kept.collect();
-    // A link of the image's can lead any of the rest into one of those.
+    // A symlink in the image can redirect any remaining target into one of those mounts.
     let others = all.iter().filter(|one| mounts.iter().all(|kept| kept.target != one.target));
     let covered =
         others.map(|one| PathBuf::from(&one.target)).chain(payloads::targets(spec)).collect();
@@ -225,8 +225,8 @@ pub(crate) fn stopped_files(
     Ok(StoppedFiles { rootfs, mounts, covered, read_only: spec.read_only, users })
 }
 
-/// With the files that a container is given. They come last, since a volume would hide them, also by a link of the
-/// image's; but a folder of them stands before what is mounted in it.
+/// Adds the injected files to `mounts`. They go last, so that no volume hides them, even through a
+/// symlink. An injected directory still precedes the mounts nested in it.
 pub(super) fn with_files(mut mounts: Vec<OciMount>, files: &[OciMount]) -> Vec<OciMount> {
     let holds = |folder: &OciMount| {
         let mut places = mounts.iter().chain(files).map(OciMount::destination);
@@ -239,8 +239,9 @@ pub(super) fn with_files(mut mounts: Vec<OciMount>, files: &[OciMount]) -> Vec<O
     mounts
 }
 
-/// The sources of `all` of a container's mounts, once those that are `asked` for are there. A folder that is missing is not known
-/// as one that it writes to, and a replica may have left a link in it by the time that it is mounted.
+/// Creates the missing bind sources in `asked`, then resolves the sources of `all` mounts. A
+/// missing directory would not be recognized as container-writable, and a replica could plant a
+/// symlink in it before it is mounted.
 pub(super) fn made_sources<'a>(
     node: &'a Node,
     container: &str,
@@ -250,11 +251,11 @@ pub(super) fn made_sources<'a>(
 ) -> Result<Sources<'a>, String> {
     let mut binds: Vec<&Mount> =
         asked.iter().filter(|one| one.r#type() == MountType::Bind).collect();
-    // A link of the host's may lead to an outer one.
+    // Create outer directories first, because a host symlink may point to one.
     binds.sort_by_key(|one| Path::new(&one.source).components().count());
     for mount in binds {
         let path = plain(PathBuf::from(&mount.source));
-        // What a link to nothing is to lead to may be on a disk that is not mounted.
+        // Do not create the target of a dangling symlink, which may be on an unmounted disk.
         let nearest = path.ancestors().find(|one| one.symlink_metadata().is_ok());
         if nearest.is_none_or(|there| there == path || !there.exists()) {
             continue;
@@ -262,7 +263,7 @@ pub(super) fn made_sources<'a>(
         let source = Sources::of(node, container, all, spec)?.find(mount)?;
         let source = source.filter(|_| mount.create_host_path).ok_or_else(|| missing(mount))?;
         if names_file(&mount.source) || names_file(&mount.target) {
-            return Err(format!("{}, and no folder is made in a file's place", missing(mount)));
+            return Err(format!("{}; not creating a directory because the path looks like a file", missing(mount)));
         }
         source.make_folders().map_err(|error| format!("{}: {error}", mount.source))?;
     }
@@ -273,7 +274,7 @@ fn missing(mount: &Mount) -> String {
     format!("bind mount: {} does not exist on this node", mount.source)
 }
 
-/// Those of a container's mounts that are `asked` for, as the runtime takes them.
+/// Converts the mounts in `asked` to OCI mounts.
 pub(super) fn build(
     node: &Node,
     container: &str,
@@ -306,7 +307,8 @@ fn build_one(
             let depth = if made_of.is_top_alone() { "bind" } else { "rbind" };
             let mut options = vec![depth, "rprivate", access];
             match of_host {
-                // There the container's root would be the host's.
+                // Do not idmap host directories, where the container's root would act as the host's
+                // root.
                 Some(_) => options.extend(made_of.restrictions()),
                 None if node.volumes.is_of_host(&name) => {}
                 None => options.push("idmap"),
@@ -338,7 +340,7 @@ fn build_one(
             for option in &mount.tmpfs_options {
                 tmpfs::set(&mut Mount::default(), option).map_err(|error| error.to_string())?;
             }
-            // As in Docker, unless the opposite is asked for.
+            // Apply Docker's default options unless they are explicitly negated.
             let usual = ["nosuid", "nodev", "noexec"].into_iter();
             let is_asked = |option: &&str| {
                 let opposite = option.strip_prefix("no");
@@ -361,7 +363,8 @@ fn build_one(
     built.map_err(|error| error.to_string())
 }
 
-/// Who mounts /dev/null over a file does not mean to give away its owner and mode. Read-only, a device is still written to.
+/// Returns whether `path` is a harmless device such as /dev/null. These are mounted read-only to
+/// protect their owner and mode, which still permits writing to the device.
 fn is_everybodys_device(path: &Path) -> bool {
     rustix::fs::stat(path).is_ok_and(|found| device::is_harmless(kind(&found), found.st_rdev))
 }
@@ -371,7 +374,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_come_last_but_for_a_folder_that_something_is_mounted_in() {
+    fn orders_injected_files_last_except_parent_dirs() {
         let at = |place| spec::mount("bind", Path::new("/"), Path::new(place), &[]).unwrap();
         let mounts = with_files(
             ["/app/data", "/usr/src/web"].map(at).to_vec(),
@@ -383,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn an_images_volumes_stand_where_nothing_else_is_mounted() {
+    fn adds_image_volumes_at_unmounted_targets() {
         let image = |volumes: &[&str]| {
             let own = oci_spec::image::ConfigBuilder::default()
                 .volumes(volumes.iter().map(|&path| path.to_owned()).collect::<Vec<_>>())
@@ -407,7 +410,7 @@ mod tests {
         };
         let all: Vec<String> = shown(&spec, &["/data", "/log/./", "/a"]).unwrap();
         assert_eq!(all, [":/a", "pg:/data", ":/log", "in:/data/in"]);
-        // Whatever order they come in: each is the same volume at every start.
+        // Anonymous volume names must not depend on order.
         let own = |volumes: &[&str]| -> Vec<String> {
             let mounts = wanted(&ContainerSpec::default(), &image(volumes)).unwrap();
             mounts.iter().map(|mount| Volumes::anonymous("id", &mount.target)).collect()
@@ -424,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn an_images_links_lead_to_no_file_of_the_hosts() {
+    fn does_not_follow_image_symlinks_to_host() {
         let dir = tempfile::tempdir().unwrap();
         let layer = dir.path().join("layer");
         std::fs::create_dir_all(layer.join("etc")).unwrap();

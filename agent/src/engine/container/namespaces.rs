@@ -1,21 +1,22 @@
-//! Which namespaces a container has to itself, and which it shares.
+//! Resolves which of a container's namespaces are private and which are shared.
 
 use shoal_proto::v1::ContainerSpec;
 use shoal_runtime::{Namespace, Namespaces};
 
-/// A mode that means nothing.
+/// An unrecognized namespace mode.
 #[derive(Debug, thiserror::Error)]
-#[error("{what} mode {mode:?} is unknown; there are {known}")]
+#[error("{what} mode {mode:?} is unknown; valid values: {known}")]
 pub(crate) struct UnknownMode {
     what: &'static str,
     mode: String,
     known: &'static str,
 }
 
-/// What the modes of a spec come to; `id_of` says which container a name means.
+/// Resolves the namespace modes of a spec. `id_of` maps a container name to its ID.
 ///
 /// # Errors
-/// A mode is unknown, or names no container.
+///
+/// Returns an error if a mode is unknown or names a container that does not exist.
 pub(crate) fn namespaces<E: From<UnknownMode>>(
     spec: &ContainerSpec,
     id_of: impl Fn(&str) -> Result<String, E>,
@@ -33,11 +34,11 @@ pub(crate) fn namespaces<E: From<UnknownMode>>(
         mode => one(
             mode,
             "network",
-            "bridge, host, none and container:NAME, and the networks of the cluster",
+            "bridge, host, none, container:NAME or a cluster network",
         )?,
     };
     let ipc = match spec.ipc_mode.as_str() {
-        // What Docker calls so is what every container is here; or the same without /dev/shm.
+        // Every private IPC namespace is shareable in Shoal, and `none` only omits /dev/shm.
         "shareable" | "none" => "private",
         mode => mode,
     };
@@ -57,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn modes_are_dockers_and_others_refused() {
+    fn accepts_docker_modes_and_rejects_others() {
         let of = |network: &str, ipc: &str, pid: &str| {
             let spec = ContainerSpec {
                 network_mode: network.to_owned(),

@@ -1,4 +1,4 @@
-//! From a configuration and an image to the runtime's request.
+//! Builds the runtime's create request from a container spec and an image configuration.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -20,26 +20,26 @@ use super::namespaces::{UnknownMode, namespaces};
 use super::{cdi, devices, etc_files, limits, log, mounts, security, userns};
 use crate::engine::node::Node;
 
-/// What Docker sets in a network of a container's own: its users need no rights for low ports there, nor
-/// for ping.
+/// Docker's default sysctls for a private network namespace. They let unprivileged users bind low
+/// ports and use ping.
 const OF_OWN_NETWORKS: [(&str, &str); 2] =
     [("net.ipv4.ip_unprivileged_port_start", "0"), ("net.ipv4.ping_group_range", "0 2147483647")];
 
-/// Where a container is and what it is called.
+/// A container's hostname, addresses, namespaces and injected files.
 #[derive(Debug, Default)]
 pub(crate) struct Place {
     pub(crate) hostname: String,
-    /// Of both families.
+    /// IPv4 and IPv6 addresses.
     pub(crate) addresses: Vec<IpAddr>,
-    /// Its networks' gateways, which answer its questions for names.
+    /// Gateways of the container's networks, which serve DNS.
     pub(crate) nameservers: Vec<Ipv4Addr>,
     pub(crate) namespaces: Namespaces,
-    /// Files that are only this container's.
+    /// Mounts of files injected into this container, such as secrets.
     pub(crate) files: Vec<OciMount>,
 }
 
 impl Place {
-    /// On these networks, with these addresses.
+    /// Creates the settings for a container with the given address on each network.
     pub(crate) fn on<'a>(
         hostname: String,
         networks: impl IntoIterator<Item = (&'a Network, Ipv4Addr)>,
@@ -53,17 +53,18 @@ impl Place {
     }
 }
 
-/// The beginning of an id that is enough for people.
+/// Returns the 12-character short form of an ID.
 pub(crate) fn short(id: &str) -> String {
     id.chars().take(12).collect()
 }
 
-/// The host name that others know it by: its own as written, or the beginning of its id as in Docker.
+/// Returns the container's DNS hostname: the configured one, or its short ID as in Docker.
 pub(crate) fn hostname(id: &str, spec: &ContainerSpec) -> String {
     if spec.hostname.is_empty() { short(id) } else { spec.hostname.clone() }
 }
 
-/// The host name that it has itself. As in Docker: who shares the host's network has its name.
+/// Returns the hostname seen inside the container. On the host network it defaults to the host's,
+/// as in Docker.
 pub(crate) fn uts_name(id: &str, spec: &ContainerSpec) -> String {
     match (spec.network_mode.as_str(), spec.hostname.as_str()) {
         ("host", "") => crate::host::name(),
@@ -71,25 +72,25 @@ pub(crate) fn uts_name(id: &str, spec: &ContainerSpec) -> String {
     }
 }
 
-/// What it alone calls others by, with their names.
+/// Returns the container's link aliases, mapped to their target names.
 pub(crate) fn links(spec: &ContainerSpec) -> BTreeMap<String, String> {
     let links = spec.links.iter().filter_map(|link| link.split_once('='));
     links.map(|(own, name)| (own.to_owned(), name.to_owned())).collect()
 }
 
-/// What a container is made of.
+/// Inputs for creating a container.
 pub(crate) struct Wanted<'a> {
     pub(crate) id: &'a str,
-    /// For people, and their journal.
+    /// Human-readable name, also used in journal entries.
     pub(crate) name: &'a str,
     pub(crate) spec: &'a ContainerSpec,
     pub(crate) image: &'a ImageConfiguration,
     pub(crate) place: &'a Place,
-    /// Columns and rows of its terminal; 0: unknown.
+    /// Terminal size as (columns, rows). 0 if unknown.
     pub(crate) console_size: (u32, u32),
 }
 
-/// Everything of a configuration that can be wrong before anything is made.
+/// Validates a container spec without creating anything.
 pub(crate) fn check(
     node: &Node,
     spec: &ContainerSpec,
@@ -105,30 +106,30 @@ pub(crate) fn check(
     check_sysctls(options.sysctls.keys(), &namespaces)?;
     if namespaces.uts != Namespace::Private && !spec.hostname.is_empty() {
         return Err(format!(
-            "host name {:?} can't be set: with the UTS mode {} it would be another's too",
+            "cannot set hostname {:?}: UTS mode {} shares the namespace",
             spec.hostname, spec.uts_mode
         ));
     }
     if options.args.is_empty() {
-        return Err("no command: neither the image nor you name one".to_owned());
+        return Err("no command specified, and the image has no default command".to_owned());
     }
     spec::build(options).map_err(|error| error.to_string())?;
     let security = security::parse(&spec.security)?;
     shoal_runtime::check_seccomp(&security.seccomp).map_err(|error| error.to_string())?;
     capability::set(&spec.cap_add, &spec.cap_drop).map_err(|error| error.to_string())?;
     if !spec.stop_signal.is_empty() && signal::parse(&spec.stop_signal).is_none() {
-        return Err(format!("{:?} is no signal", spec.stop_signal));
+        return Err(format!("invalid signal {:?}", spec.stop_signal));
     }
     log::config(spec, "", "", Path::new("/")).map(drop)?;
     node.users.range(spec).map(drop)
 }
 
-/// A sysctl is a namespace's: it changes for all who share that, the host among them.
+/// Rejects sysctls of shared namespaces, which would also affect the host or another container.
 fn check_sysctls<'a>(
     mut names: impl Iterator<Item = &'a String>,
     namespaces: &Namespaces,
 ) -> Result<(), String> {
-    // All others that can be set (shoal_runtime::spec) are of IPC.
+    // All other permitted sysctls (see shoal_runtime::spec) belong to the IPC namespace.
     let of = |name: &str| match name.starts_with("net.") {
         true => (&namespaces.network, "network"),
         false => (&namespaces.ipc, "IPC namespace"),
@@ -136,11 +137,12 @@ fn check_sysctls<'a>(
     let Some(name) = names.find(|name| *of(name).0 != Namespace::Private) else { return Ok(()) };
     let what = of(name).1;
     Err(format!(
-        "sysctl {name} can't be set: the container has no {what} of its own, and it would be another's too"
+        "sysctl {name} can't be set: the container shares its {what} with the host or another \
+         container"
     ))
 }
 
-/// Each stands in a line of resolv.conf(5).
+/// Validates the DNS settings, which are written verbatim to resolv.conf(5).
 fn check_resolving(spec: &ContainerSpec) -> Result<(), String> {
     for text in &spec.dns {
         resolver::server(text).map_err(|error| format!("dns: {error}"))?;
@@ -151,7 +153,7 @@ fn check_resolving(spec: &ContainerSpec) -> Result<(), String> {
     Ok(())
 }
 
-/// The request; makes the volumes and files that the container needs.
+/// Builds the create request and creates the host directories and files that it refers to.
 pub(crate) fn build(
     node: &Node,
     wanted: &Wanted<'_>,
@@ -161,7 +163,8 @@ pub(crate) fn build(
     let own = image.config().clone().unwrap_or_default();
     let security = security::parse(&spec.security)?;
     let edits = cdi::edits(&spec.cdi_devices)?;
-    // As in Docker: who shares a network has the name that /etc/hosts has there.
+    // As in Docker, a container that shares a network also takes the hostname in the shared
+    // /etc/hosts.
     let shared = match &place.namespaces.network {
         Namespace::Of(other) if spec.hostname.is_empty() => {
             etc_files::hostname(&node.files_dir(other))
@@ -195,13 +198,13 @@ pub(crate) fn build(
     }
     options.mounts = mounts;
     if place.namespaces.uts != Namespace::Private {
-        // Somebody else's to name.
+        // Never change the names in a shared UTS namespace.
         options.hostname.clear();
         options.domainname.clear();
     }
     let log_dir = node.log_dir(id);
     std::fs::create_dir_all(&log_dir)
-        .map_err(|error| format!("can't make {}: {error}", log_dir.display()))?;
+        .map_err(|error| format!("cannot create {}: {error}", log_dir.display()))?;
     let user = match spec.user.as_str() {
         "" => own.user().clone().unwrap_or_default(),
         user => user.to_owned(),
@@ -209,7 +212,7 @@ pub(crate) fn build(
     let capabilities = capabilities(spec)?;
     let (mut seccomp, mut apparmor) = (security.seccomp, security.apparmor);
     if spec.privileged {
-        // What was asked for by name holds all the same.
+        // Explicit profiles still apply to privileged containers.
         if seccomp == Seccomp::Default {
             seccomp = Seccomp::Unconfined;
         }
@@ -293,7 +296,7 @@ fn options(
     Ok(options)
 }
 
-/// The hooks that devices need to be run.
+/// Converts the CDI hooks to OCI hooks.
 fn hooks(edits: &cdi::Edits) -> Result<Option<Hooks>, String> {
     if edits.hooks.is_empty() {
         return Ok(None);
@@ -311,13 +314,13 @@ fn hooks(edits: &cdi::Edits) -> Result<Option<Hooks>, String> {
     built.map(Some).map_err(|error| error.to_string())
 }
 
-/// -1 is how people write "no limit".
+/// Converts a ulimit value, where a negative number means unlimited.
 fn unlimited(limit: i64) -> u64 {
     u64::try_from(limit).unwrap_or(u64::MAX)
 }
 
-/// What is executed. An entrypoint of one's own also takes the image's command away (compose specification,
-/// "entrypoint"; docker run, "--entrypoint").
+/// Returns the effective command line. Overriding the entrypoint also clears the image's command
+/// (Compose specification, "entrypoint"; docker run, "--entrypoint").
 pub(crate) fn command(
     spec: &ContainerSpec,
     entrypoint: Option<&[String]>,
@@ -335,7 +338,7 @@ pub(crate) fn command(
     args
 }
 
-/// The image's variables, overridden by one's own; a name alone takes one away.
+/// Merges the spec's environment over the image's. A name without a value unsets the variable.
 fn environment(image: &[String], spec: &ContainerSpec, hostname: &str) -> Vec<String> {
     let mut variables: BTreeMap<&str, Option<&str>> = BTreeMap::new();
     variables.insert("HOSTNAME", Some(hostname));
@@ -352,7 +355,8 @@ fn environment(image: &[String], spec: &ContainerSpec, hostname: &str) -> Vec<St
     set.collect()
 }
 
-/// The host's shared memory comes with its IPC namespace. Another container's is found by the runtime.
+/// Returns the /dev/shm and /dev/mqueue mounts for the host IPC namespace. The runtime handles
+/// sharing with another container.
 fn shared_memory(ipc: &Namespace) -> Result<Vec<OciMount>, String> {
     if *ipc != Namespace::Host {
         return Ok(Vec::new());
@@ -370,14 +374,15 @@ fn shared_memory(ipc: &Namespace) -> Result<Vec<OciMount>, String> {
 
 fn network_files(node: &Node, wanted: &Wanted<'_>) -> Result<Vec<OciMount>, String> {
     let Wanted { id, spec, place, .. } = *wanted;
-    // They are on the host's disk, and of the root, which is read-only where it is wished.
+    // These files live on the host's disk but count as part of the rootfs, so they follow its
+    // read-only setting.
     let rights = if spec.read_only { "ro" } else { "rw" };
     let bind = |path: &Path, target: &str| {
         spec::mount("bind", path, Path::new(target), &["bind", "rprivate", "idmap", rights])
             .map_err(|error| error.to_string())
     };
     if let Namespace::Of(other) = &place.namespaces.network {
-        // Who shares a network shares its names.
+        // Containers that share a network also share these files.
         let (own, theirs) = (node.files_dir(id), node.files_dir(other));
         let files = etc_files::share(&theirs, &own)
             .map_err(|error| format!("can't share the files of {}: {error}", theirs.display()))?;
@@ -404,7 +409,7 @@ fn names<'a>(spec: &'a ContainerSpec, place: &'a Place) -> etc_files::Names<'a> 
     }
 }
 
-/// Brings the files about names of a running container to its new networks.
+/// Updates a running container's hosts and resolv.conf after its networks change.
 pub(crate) fn renew_files(
     node: &Node,
     id: &str,
@@ -416,7 +421,7 @@ pub(crate) fn renew_files(
     etc_files::renew(&node.files_dir(id), &before, &now)
 }
 
-/// Those that it has, bit n for capability n.
+/// Returns the container's capabilities as a bit mask.
 pub(super) fn capabilities(spec: &ContainerSpec) -> Result<u64, String> {
     let set = match spec.privileged {
         true => capability::set(&["ALL".to_owned()], &spec.cap_drop),

@@ -1,10 +1,10 @@
-//! `--security-opt`, as Docker has it.
+//! Parses Docker-compatible `--security-opt` values.
 
 use std::path::Path;
 
 use shoal_runtime::{AppArmor, Seccomp};
 
-/// What the options come to.
+/// Parsed security options.
 #[derive(Debug, Default)]
 pub(super) struct Security {
     pub(super) seccomp: Seccomp,
@@ -14,8 +14,11 @@ pub(super) struct Security {
     pub(super) unconfined_paths: bool,
 }
 
+/// Parses a list of security options.
+///
 /// # Errors
-/// An option that is unknown, or that this host can't do.
+///
+/// Returns an error if an option is unknown or unsupported on this host.
 pub(super) fn parse(options: &[String]) -> Result<Security, String> {
     let mut security = Security::default();
     for option in options {
@@ -27,7 +30,7 @@ pub(super) fn parse(options: &[String]) -> Result<Security, String> {
             ("seccomp", profile) if profile.trim_start().starts_with('{') => {
                 security.seccomp = Seccomp::Profile(profile.to_owned());
             }
-            ("seccomp", _) => return Err("seccomp takes unconfined or a profile".to_owned()),
+            ("seccomp", _) => return Err("invalid seccomp option: expected unconfined or a profile".to_owned()),
             ("apparmor", "unconfined") => security.apparmor = AppArmor::Unconfined,
             ("apparmor", profile) if !profile.is_empty() => {
                 if !Path::new("/sys/kernel/security/apparmor").exists() {
@@ -45,8 +48,8 @@ pub(super) fn parse(options: &[String]) -> Result<Security, String> {
             ("systempaths", "unconfined") => security.unconfined_paths = true,
             _ => {
                 return Err(format!(
-                    "unknown security option {option:?}; there are seccomp, no-new-privileges, \
-                     apparmor, label and systempaths"
+                    "unknown security option {option:?}; valid options: seccomp, \
+                     no-new-privileges, apparmor, label and systempaths"
                 ));
             }
         }
@@ -63,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn dockers_options_are_known_and_others_refused() {
+    fn accepts_docker_options_and_rejects_others() {
         let all = of(&["no-new-privileges", "seccomp=unconfined", "systempaths=unconfined"]);
         let all = all.unwrap();
         assert!(all.no_new_privileges && all.unconfined_paths);

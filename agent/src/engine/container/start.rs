@@ -1,4 +1,4 @@
-//! The one way from a container's description to a running container, whoever asks for it.
+//! Creates and starts containers. Shared by tasks, standalone containers and builds.
 
 use std::future::Future;
 use std::path::Path;
@@ -14,14 +14,14 @@ use super::mounts::{provide_volumes, rootfs};
 use super::runtime_request::{self, Wanted};
 use crate::engine::node::{Node, disk};
 
-/// Why it does not run; nothing has been taken apart yet.
+/// An error from starting a container. The caller must clean up.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StartError {
-    /// It could not be made as it was asked for.
+    /// The container could not be created as specified.
     #[error("{0}")]
     Setup(String),
-    /// It was made, and its command can't be executed. The code is Docker's: 127 for a command that
-    /// is not there, 126 for another reason.
+    /// The command could not be executed. As in Docker, the code is 127 if it was not found and 126
+    /// otherwise.
     #[error("{message}")]
     Exec { code: i32, message: String },
 }
@@ -35,17 +35,17 @@ impl From<RuntimeError> for StartError {
     }
 }
 
-/// A container whose command runs.
+/// A started container.
 pub(crate) struct Started<T> {
     pub(crate) pid: u32,
-    /// As executed.
+    /// The executed command line.
     pub(crate) args: Vec<String>,
-    /// What was done while it was there and did not run yet.
+    /// Output of the future that ran between creation and start.
     pub(crate) held: T,
 }
 
-/// Makes the container on a writable layer, gives it its interfaces, does what is to be done before
-/// its command runs (`held`), and lets it run.
+/// Creates the container on `snapshot`, attaches its interfaces, awaits `held` and then starts its
+/// command.
 pub(crate) async fn start<T>(
     node: &Node,
     wanted: &Wanted<'_>,
@@ -58,7 +58,7 @@ pub(crate) async fn start<T>(
     let provided = provide_volumes(node, (id, id), spec, image, rootfs.clone(), false).await;
     provided.map_err(StartError::Setup)?;
     images::hold(node, id, spec, image).await.map_err(StartError::Setup)?;
-    // It looks at the host's files, and holds mounts against each other.
+    // This blocks on host filesystem access and pairwise mount checks.
     let request = tokio::task::block_in_place(|| runtime_request::build(node, wanted, rootfs));
     let request = request.map_err(StartError::Setup)?;
     let args = request.spec.process().as_ref().and_then(|process| process.args().clone());
@@ -81,8 +81,8 @@ pub(crate) async fn start<T>(
     Ok(Started { pid, args: args.unwrap_or_default(), held })
 }
 
-/// Gives a container these interfaces and no others. One that has `NET_ADMIN` as the host's root may route, as the gateway of a
-/// VPN does: it could take the filter of its link away by itself.
+/// Reconciles a container's interfaces. A container with `NET_ADMIN` outside a user namespace may
+/// act as a router, such as a VPN gateway, since it could remove the anti-spoofing filter anyway.
 pub(crate) async fn attach(
     node: &Node,
     id: &str,
@@ -97,16 +97,18 @@ pub(crate) async fn attach(
     node.network.attach(id, netns, &interfaces).await
 }
 
-/// What a container does. Its shim is asked, which may hang.
+/// Queries a container's state from its shim, which may hang.
 ///
 /// # Errors
-/// There is no such container, or nobody can say.
+///
+/// Returns an error if the container does not exist or its shim does not respond.
 pub(crate) async fn state(node: &Node, id: &str) -> Result<ContainerState, RuntimeError> {
     let (runtime, id) = (node.runtime.clone(), id.to_owned());
     blocking(move || runtime.state(&id)).await
 }
 
-/// Whether it runs, or its shim does not say: a container can make that hang.
+/// Returns whether the container is running or its shim is unresponsive, which a container can
+/// cause.
 pub(crate) async fn may_run(node: &Node, id: &str) -> bool {
     matches!(
         state(node, id).await,
@@ -114,11 +116,11 @@ pub(crate) async fn may_run(node: &Node, id: &str) -> bool {
     )
 }
 
-/// Runs what waits for a container's shim or the kernel.
+/// Runs a runtime call on a blocking thread.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, RuntimeError> + Send + 'static,
 ) -> Result<T, RuntimeError> {
     tokio::task::spawn_blocking(work)
         .await
-        .unwrap_or_else(|error| Err(RuntimeError::Setup(format!("the work ended early: {error}"))))
+        .unwrap_or_else(|error| Err(RuntimeError::Setup(format!("the runtime call failed unexpectedly: {error}"))))
 }

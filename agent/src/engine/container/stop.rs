@@ -1,5 +1,4 @@
-//! How a container is brought to its end: its stop signal, its grace time, then SIGKILL for
-//! everything in it.
+//! Stops containers: sends the stop signal, waits for the grace period, then kills all processes.
 
 use std::future::Future;
 use std::time::Duration;
@@ -13,32 +12,32 @@ use super::hook;
 use super::start::blocking;
 use crate::engine::node::Node;
 
-/// As Docker's.
+/// Default grace period, as in Docker.
 const GRACE: Duration = Duration::from_secs(10);
 const KILL_AGAIN: Duration = Duration::from_secs(1);
-/// For the stop signal to be sent, where the grace time is shorter.
+/// Minimum time allowed for delivering the stop signal, even if the grace period is shorter.
 const SIGNAL_PATIENCE: Duration = Duration::from_secs(3);
 
-/// The container's stop signal: its own, its image's, or SIGTERM.
+/// Returns the stop signal from the spec or the image. Defaults to SIGTERM.
 pub(crate) fn stop_signal(spec: &ContainerSpec, image: Option<&str>) -> i32 {
     let own = Some(spec.stop_signal.as_str()).filter(|text| !text.is_empty());
     own.or(image).and_then(signal::parse).unwrap_or(Signal::SIGTERM as i32)
 }
 
-/// The time between its stop signal and SIGKILL.
+/// Returns the grace period between the stop signal and SIGKILL.
 pub(crate) fn grace(spec: &ContainerSpec) -> Duration {
     spec.stop_grace_period.as_ref().map_or(GRACE, std_duration)
 }
 
-/// The time that [`stop`] takes at the most until all is killed.
+/// Returns the maximum time before [`stop`] sends SIGKILL, including hooks.
 pub(crate) fn longest_stop(spec: &ContainerSpec) -> Duration {
     let grace = grace(spec);
     let hooks = u32::try_from(spec.pre_stop.len()).unwrap_or(u32::MAX);
     grace.max(GRACE).saturating_mul(hooks).saturating_add(grace)
 }
 
-/// Runs what is to be run before, then asks it to end, then ends it. Returns once `ended` does, which waits
-/// for the container's end.
+/// Runs the pre-stop hooks, sends `signal`, and kills the container after `grace`. Returns when
+/// `ended`, which waits for the exit, completes.
 pub(crate) async fn stop<F: Future<Output = ()>>(
     node: &Node,
     id: &str,
@@ -47,15 +46,15 @@ pub(crate) async fn stop<F: Future<Output = ()>>(
     grace: Duration,
     ended: impl Fn() -> F,
 ) {
-    // Whoever wants no time for the container's own command may want some for these.
+    // Hooks get at least the default grace period, even if the command gets none.
     if let Err(error) = hook::run(node, id, "pre_stop", before, Some(grace.max(GRACE))).await {
-        tracing::warn!(container.id = id, %error, "it is stopped all the same");
+        tracing::warn!(container.id = id, %error, "pre_stop hook failed; stopping the container anyway");
     }
     if !grace.is_zero() && signal != Signal::SIGKILL as i32 {
         let (runtime, id) = (node.runtime.clone(), id.to_owned());
         let asked = blocking(move || {
             runtime.signal(&id, signal)?;
-            // A signal reaches nobody who is frozen.
+            // A paused container cannot handle signals.
             if runtime.is_paused(&id) { runtime.pause(&id, false) } else { Ok(()) }
         });
         // The container can make its shim hang.
@@ -67,9 +66,9 @@ pub(crate) async fn stop<F: Future<Output = ()>>(
     kill(node, id, ended).await;
 }
 
-/// Kills all in it until `ended` returns.
+/// Repeatedly kills all of the container's processes until `ended` completes.
 pub(crate) async fn kill<F: Future<Output = ()>>(node: &Node, id: &str, ended: impl Fn() -> F) {
-    // Again, should it be on its way up between two runs.
+    // Retry in case the container is in the middle of a restart.
     loop {
         let (runtime, name) = (node.runtime.clone(), id.to_owned());
         let killed = blocking(move || runtime.kill_all(&name)).await;
@@ -77,13 +76,13 @@ pub(crate) async fn kill<F: Future<Output = ()>>(node: &Node, id: &str, ended: i
             return;
         }
         if let Err(error) = killed {
-            tracing::warn!(container.id = id, %error, "it can't be killed yet");
+            tracing::warn!(container.id = id, %error, "cannot kill the container; retrying");
         }
         release_killed(node).await;
     }
 }
 
-/// Waits for the end of one that has been killed.
+/// Waits for a killed container to exit.
 pub(crate) async fn killed<F: Future<Output = ()>>(node: &Node, ended: impl Fn() -> F) {
     while tokio::time::timeout(KILL_AGAIN, ended()).await.is_err() {
         release_killed(node).await;
@@ -92,11 +91,12 @@ pub(crate) async fn killed<F: Future<Output = ()>>(node: &Node, ended: impl Fn()
 
 async fn release_killed(node: &Node) {
     let runtime = node.runtime.clone();
-    // It is tried again.
+    // The caller retries on failure.
     let _ = tokio::task::spawn_blocking(move || runtime.release_killed()).await;
 }
 
-/// Sends a signal to a container's first process; SIGKILL to all in it, since that one may be deaf.
+/// Sends a signal to a container's main process. SIGKILL goes to all processes, because the main
+/// one may be unresponsive.
 pub(crate) async fn send_signal(
     node: &Node,
     id: &str,
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_containers_own_signal_goes_before_its_images() {
+    fn spec_stop_signal_overrides_image() {
         let of = |own: &str, image| {
             let spec = ContainerSpec { stop_signal: own.to_owned(), ..ContainerSpec::default() };
             stop_signal(&spec, image)

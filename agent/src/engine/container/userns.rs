@@ -7,13 +7,15 @@ use super::mounts;
 use crate::engine::node::Node;
 use crate::engine::node::userns::part;
 
-/// The host's ids that a container's users are mapped to; none: they are the host's.
+/// Returns the host IDs that a container's users map to, or `None` if it uses the host's user
+/// namespace.
 ///
-/// Each container's are others, as far as there are enough. What the kernel counts for a user (watches of epoll,
-/// instances of inotify, pending signals, descriptors on their way) one container can't use up for another then.
+/// Containers get different blocks where possible, so that one cannot exhaust another's per-user
+/// limits (epoll watches, inotify instances, pending signals, in-flight descriptors).
 ///
 /// # Errors
-/// It can't have users of its own as it is.
+///
+/// Returns an error if the spec is incompatible with a user namespace.
 pub(crate) fn ids(
     node: &Node,
     container: &str,
@@ -21,13 +23,14 @@ pub(crate) fn ids(
     namespaces: &Namespaces,
 ) -> Result<Option<IdRange>, String> {
     let Some(range) = node.users.range(spec)? else { return Ok(None) };
-    // Who shares another's processes or memory is one of its users.
+    // Containers that share a PID or IPC namespace also share the ID mapping.
     let shared =
         [&namespaces.pid, &namespaces.ipc].into_iter().find_map(|namespace| match namespace {
             Namespace::Of(other) => node.runtime.users(other),
             Namespace::Private | Namespace::Host => None,
         });
-    // Folders of the host's are given to a number that is known before.
+    // Host directories must be chowned in advance, so containers with bind mounts need predictable
+    // IDs.
     let is_hosts = |mount: &Mount| match mounts::volume(&node.volumes, container, mount) {
         Some(name) => node.volumes.is_to_be_bound(&name, mount),
         None => mount.r#type() == MountType::Bind,
@@ -36,11 +39,12 @@ pub(crate) fn ids(
     Ok(shared.or_else(|| Some(part(range, container, has_binds))))
 }
 
-/// Those that the files of a container are reached with while it does not run. Whose users it had with another's processes or
-/// memory is not known then: it gets some to whom no folder of the host's is given.
+/// Returns the ID mapping for accessing a stopped container's files. If it shared a PID or IPC
+/// namespace, its mapping is unknown, so a block that owns no host directories is used.
 ///
 /// # Errors
-/// As [`ids`].
+///
+/// See [`ids`].
 pub(super) fn ids_while_stopped(
     node: &Node,
     container: &str,

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use shoal_network as net;
 use shoal_proto::v1::Container;
 
-/// What single containers go by of the cluster.
+/// The cluster state that standalone containers need.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct ClusterView {
-    /// Networks that are here.
+    /// Networks present on this node, by ID.
     pub(crate) networks: BTreeMap<String, net::Network>,
-    /// The MTUs of those that ask for one.
+    /// MTUs of the networks that set one.
     pub(crate) mtus: BTreeMap<String, u32>,
-    /// This node's, by id.
+    /// This node's standalone containers as known to the managers, by ID.
     pub(crate) containers: BTreeMap<String, Container>,
 }

@@ -1,5 +1,5 @@
-//! Whether the data folder's disk takes what is written: images, containers' files, logs, and on managers
-//! the cluster's state. The managers are told when it does not, and give the node no new tasks.
+//! Monitors the disk that holds images, container files, logs and Raft state. While it is full or
+//! failing, the managers schedule no new tasks on this node.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,15 +12,15 @@ use super::Node;
 use crate::cluster::role::OwnRole;
 
 const CHECK: Duration = Duration::from_secs(1);
-/// With less room, in bytes, not even a small image or what an agent writes of a task is sure to fit.
+/// Free bytes below which the disk counts as full, since even a small image or a task's state may
+/// not fit.
 const FULL: u64 = 8 << 20;
-/// So much is to be free before it takes tasks again, so that one that is nearly full does not come and
-/// go.
+/// Free bytes required to accept tasks again. Higher than the full threshold to avoid flapping.
 const ROOM: u64 = 2 * FULL;
-/// The same of files, one for each so many bytes: a task takes some dozens.
+/// Ratio that converts the byte thresholds to free inodes. A task needs a few dozen.
 const BYTES_PER_FILE: u64 = 64 << 10;
 
-/// Never ends.
+/// Updates the node's unschedulable reason from the state of the disk. Never returns.
 pub(crate) async fn watch(node: &Node, role: &OwnRole) {
     let mut check = tokio::time::interval(CHECK);
     loop {
@@ -34,12 +34,12 @@ pub(crate) async fn watch(node: &Node, role: &OwnRole) {
             false => full(&node.data_dir, if was_full { ROOM } else { FULL }),
         };
         node.unschedulable_reason.send_if_modified(|before| {
-            // How much is left exactly is no news.
+            // Report only transitions, not changes in the amount of free space.
             let is_news = before.is_some() != now.is_some();
             if is_news {
                 match &now {
-                    None => tracing::info!("the disk takes what is written again"),
-                    Some(reason) => tracing::error!(%reason, "this node takes no new tasks"),
+                    None => tracing::info!("the disk is writable again"),
+                    Some(reason) => tracing::error!(%reason, "this node is not accepting new tasks"),
                 }
                 *before = now;
             }
@@ -48,14 +48,14 @@ pub(crate) async fn watch(node: &Node, role: &OwnRole) {
     }
 }
 
-/// Has images go that nobody uses before the disk is full. Never ends.
+/// Evicts unused images before the disk fills up. Never returns.
 pub(crate) async fn keep_room(node: &Node) {
     let mut check = tokio::time::interval(CHECK);
     check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         check.tick().await;
         if let Err(error) = node.images.make_room().await {
-            tracing::debug!(%error, "can't make room by removing images");
+            tracing::debug!(%error, "cannot free disk space by removing images");
         }
     }
 }
@@ -70,8 +70,8 @@ pub(crate) fn explain_failure(data_dir: &Path, message: String) -> String {
     }
 }
 
-/// Why nothing more fits on the folder's disk; none when `least` bytes and their share of files do, or when nobody
-/// can tell.
+/// Returns a message if the filesystem has fewer than `least` free bytes or too few inodes. Returns
+/// `None` otherwise, or if it cannot be queried.
 fn full(dir: &Path, least: u64) -> Option<UnschedulableReason> {
     let disk = statvfs(dir).ok()?;
     let free = disk.blocks_available() * disk.fragment_size();
@@ -81,7 +81,7 @@ fn full(dir: &Path, least: u64) -> Option<UnschedulableReason> {
         let message = format!("{free} of {all} free in {dir}; free some space");
         return Some(NodeCondition::DiskFull.with_message(message));
     }
-    // Some file systems have no bound, and say 0 of 0.
+    // Filesystems without an inode limit report 0 of 0.
     (disk.files() > 0 && disk.files_available() < least / BYTES_PER_FILE).then(|| {
         let inodes = disk.files_available();
         NodeCondition::DiskFull
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_with_less_than_asked_for_is_full() {
+    fn reports_full_below_threshold() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(full(dir.path(), 0), None);
         let words = full(dir.path(), u64::MAX).unwrap().to_string();

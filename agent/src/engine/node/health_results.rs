@@ -1,11 +1,11 @@
-//! What the last health checks of each container have said. In memory alone: a disk is not written to for each check.
+//! Recent health check results per container. Kept only in memory to avoid a disk write per check.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use shoal_proto::v1::HealthResult;
 
-/// Docker's number.
+/// Number of results kept per container, as in Docker.
 const KEPT: usize = 5;
 
 #[derive(Default)]
@@ -15,9 +15,9 @@ pub(crate) struct Checks {
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Results {
-    /// The oldest first.
+    /// Recent results, oldest first.
     pub(crate) last: VecDeque<HealthResult>,
-    /// So many have failed since one that has not.
+    /// Number of consecutive failures.
     pub(crate) failing: u32,
 }
 
@@ -39,7 +39,7 @@ impl Checks {
         self.lock().get(container).cloned().unwrap_or_default()
     }
 
-    /// It starts anew, or is gone.
+    /// Discards a container's results when it restarts or is removed.
     pub(crate) fn forget(&self, container: &str) {
         self.lock().remove(container);
     }
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_five_are_kept_and_failures_in_a_row_counted() {
+    fn keeps_last_five_and_counts_consecutive_failures() {
         let checks = Checks::default();
         for exit_code in [0, 1, 0, 2, 3, 4, 5, 6] {
             checks.add("web", HealthResult { exit_code, ..HealthResult::default() });

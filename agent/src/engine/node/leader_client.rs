@@ -1,4 +1,4 @@
-//! The way to the leader for single requests, while this node has a session with it.
+//! Unary requests to the leader over the current session's connection.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Code;
 use tonic::transport::Channel;
 
-/// A new leader is found in less.
+/// How long to wait for a leader. Longer than a typical election.
 const PATIENCE: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(50);
 
@@ -32,7 +32,7 @@ pub(crate) struct Uplink {
     channel: watch::Sender<Option<Channel>>,
 }
 
-/// Open until dropped.
+/// Guard that keeps the uplink available until it is dropped.
 pub(crate) struct Open<'a>(&'a Uplink);
 
 impl Drop for Open<'_> {
@@ -42,30 +42,31 @@ impl Drop for Open<'_> {
 }
 
 impl Uplink {
-    /// A session has begun there.
+    /// Makes a new session's channel available for requests.
     pub(crate) fn open(&self, channel: Channel) -> Open<'_> {
         self.channel.send_replace(Some(channel));
         Open(self)
     }
 
-    /// The leader, for one who has not much time; none when there is no session by then.
+    /// Returns a client for the leader, or `None` if there is no session within `patience`.
     pub(crate) async fn leader(&self, patience: Duration) -> Option<DispatcherClient<Channel>> {
         let mut channels = self.channel.subscribe();
         let channel = timeout(patience, channels.wait_for(Option::is_some)).await;
         channel.ok()?.ok()?.clone().map(DispatcherClient::new)
     }
 
-    /// Tells the managers where a container is to be; waits a while for a leader.
+    /// Asks the managers to set a standalone container's networks, waiting briefly for a leader.
     ///
     /// # Errors
-    /// They refuse, or none was found.
+    ///
+    /// Returns an error if the request is rejected or no leader is available.
     pub(crate) async fn place(
         &self,
         request: &PlaceContainerRequest,
     ) -> Result<PlaceContainerResponse, LeaderError> {
         let deadline = Instant::now() + PATIENCE;
         let mut channels = self.channel.subscribe();
-        let mut last = "no manager is in reach".to_owned();
+        let mut last = "no manager is reachable".to_owned();
         loop {
             let Ok(channel) = timeout_at(deadline, channels.wait_for(Option::is_some)).await else {
                 return Err(LeaderError::Failed(last));
@@ -75,7 +76,7 @@ impl Uplink {
             let mut client = DispatcherClient::new(channel);
             match timeout_at(deadline, client.place_container(request.clone())).await {
                 Ok(Ok(placed)) => return Ok(placed.into_inner()),
-                // Saying it again does no harm.
+                // The request is idempotent, so retry it.
                 Ok(Err(status))
                     if matches!(
                         status.code(),
@@ -92,7 +93,7 @@ impl Uplink {
                         _ => LeaderError::Failed(message),
                     });
                 }
-                Err(_) => return Err(LeaderError::Failed("the managers do not answer".to_owned())),
+                Err(_) => return Err(LeaderError::Failed("the managers are not responding".to_owned())),
             }
             if Instant::now() > deadline {
                 return Err(LeaderError::Failed(last));

@@ -1,6 +1,6 @@
-//! How long this node may go on with tasks that are fenced: a manager runs them elsewhere only when
-//! this lease has run out. It counts from the sending of the last heartbeat that a manager has
-//! acknowledged, on the clock that nobody sets ([`shoal_runtime::uptime`]).
+//! The lease under which this node may run fenced tasks. Managers reschedule them only after it
+//! expires. It is measured from the send time of the last acknowledged heartbeat, on a monotonic
+//! clock ([`shoal_runtime::uptime`]).
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-/// Heartbeats that are remembered until they are acknowledged.
+/// Maximum number of unacknowledged heartbeats to track.
 const REMEMBERED: usize = 16;
 
 /// The node's lease.
@@ -33,7 +33,7 @@ impl Lease {
         self.until.send_if_modified(|known| std::mem::replace(known, until) != until);
     }
 
-    /// A session begins: heartbeats of the last one are acknowledged no more.
+    /// Starts a new session, discarding the previous session's pending heartbeats.
     pub(crate) fn begin(&self) {
         self.change(|state| state.sent.clear());
     }
@@ -60,7 +60,7 @@ impl Lease {
         });
     }
 
-    /// The uptime at which it runs out; none when there never was one.
+    /// Returns the uptime at which the lease expires, or `None` if none was granted.
     pub(crate) fn until(&self) -> Option<Duration> {
         *self.until.borrow()
     }
@@ -69,7 +69,7 @@ impl Lease {
         self.until().is_none_or(|until| until <= shoal_runtime::uptime())
     }
 
-    /// When it does, and each time that it changes.
+    /// Subscribes to the lease's expiry time.
     pub(crate) fn watch(&self) -> watch::Receiver<Option<Duration>> {
         self.until.subscribe()
     }
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_counts_from_the_sending_of_what_was_heard() {
+    fn lease_starts_at_send_time_of_acked_heartbeat() {
         let lease = Lease::default();
         lease.set_length(Some(Duration::from_secs(10)));
         assert_eq!(lease.until(), None);
@@ -93,6 +93,6 @@ mod tests {
         lease.heard(2);
         assert_eq!(lease.until(), Some(start + 11 * second));
         lease.heard(1);
-        assert_eq!(lease.until(), Some(start + 11 * second), "an old word");
+        assert_eq!(lease.until(), Some(start + 11 * second), "a stale acknowledgement is ignored");
     }
 }

@@ -1,5 +1,5 @@
-//! The node's network as a whole: what the managers have assigned, and the node's own network for
-//! single containers. Either part may change; both are put in force together.
+//! Combines the cluster networks assigned by the managers with the node-local network for
+//! standalone containers, and applies them together.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,10 +11,10 @@ use ipnet::{IpNet, Ipv4Net};
 use shoal_network::{ApplyReport, Desired, Engine, Network, NetworkError};
 use tokio::sync::{Mutex, watch};
 
-/// Its name for people and in DNS.
+/// Name of the node-local network.
 const NAME: &str = "bridge";
-/// The first that nothing of the host's overlaps becomes the node's own network. None is in the
-/// cluster's pool (10.208.0.0/12).
+/// Candidate subnets for the node-local network. The first that overlaps no host route is used. All
+/// are outside the cluster's pool (10.208.0.0/12).
 const SUBNETS: [Ipv4Net; 4] = [
     Ipv4Net::new_assert(Ipv4Addr::new(10, 207, 0, 0), 16),
     Ipv4Net::new_assert(Ipv4Addr::new(10, 206, 0, 0), 16),
@@ -22,7 +22,7 @@ const SUBNETS: [Ipv4Net; 4] = [
     Ipv4Net::new_assert(Ipv4Addr::new(192, 168, 192, 0), 20),
 ];
 
-/// What of the node's own network there should be.
+/// Desired state of the node-local network.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Local {
     pub(crate) containers: Vec<shoal_network::Container>,
@@ -33,7 +33,7 @@ pub(crate) struct Fabric {
     engine: Engine,
     network: Network,
     parts: Mutex<Parts>,
-    /// Both parts are known.
+    /// Whether both the cluster state and the local state are known.
     is_whole: watch::Sender<bool>,
     /// The subnets of the cluster's networks that this node is on.
     subnets: Arc<RwLock<Vec<IpNet>>>,
@@ -42,17 +42,17 @@ pub(crate) struct Fabric {
 #[derive(Default)]
 struct Parts {
     cluster: Desired,
-    /// None until an agent that starts has found them.
+    /// `None` until the starting agent has recovered its standalone containers.
     local: Option<Local>,
-    /// Once there, the node's own network stays until the agent ends: making its rules anew for the
-    /// next container takes tens of milliseconds.
+    /// Whether the node-local network has been used. It is then kept until the agent stops, because
+    /// recreating its rules takes tens of milliseconds.
     has_local: bool,
-    /// The kernel has taken both as they are.
+    /// Whether the current state has been applied.
     is_in_force: bool,
 }
 
 impl Fabric {
-    /// `file` keeps which subnet was chosen.
+    /// Selects the node-local subnet, or loads the earlier choice from `file`.
     pub(crate) async fn open(engine: Engine, file: &Path) -> Result<Self, NetworkError> {
         let kept = fs::read_to_string(file).ok().and_then(|text| text.trim().parse().ok());
         let subnet = match kept {
@@ -67,13 +67,13 @@ impl Fabric {
                     .collect();
                 let overlaps = |subnet: &Ipv4Net| {
                     let other = |net: &Ipv4Net| net.contains(subnet) || subnet.contains(net);
-                    // The default route is everybody's.
+                    // Ignore the default route, which overlaps everything.
                     taken.iter().filter(|net| net.prefix_len() > 0).any(other)
                 };
                 let free = SUBNETS.into_iter().find(|subnet| !overlaps(subnet));
                 let subnet = free.unwrap_or(SUBNETS[0]);
                 if let Err(error) = shoal_files::atomic::write(file, subnet.to_string()) {
-                    tracing::warn!(%error, "can't keep the node's own subnet on disk");
+                    tracing::warn!(%error, "cannot save the node-local subnet");
                 }
                 subnet
             }
@@ -91,13 +91,13 @@ impl Fabric {
         Ok(Self { engine, network, parts, is_whole, subnets })
     }
 
-    /// The node's own network.
+    /// Returns the node-local network.
     pub(crate) fn network(&self) -> &Network {
         &self.network
     }
 
-    /// Tells whether an address is on a network of the cluster. The host reaches all of them, containers of the node's own
-    /// network none.
+    /// Returns a predicate for addresses on cluster networks. The host can reach them, but
+    /// containers on the node-local network must not.
     pub(crate) fn apart(&self) -> impl Fn(IpAddr) -> bool + use<> {
         let subnets = Arc::clone(&self.subnets);
         move |address| {
@@ -106,7 +106,7 @@ impl Fabric {
         }
     }
 
-    /// An address of it that is not among those in use; none when it is full.
+    /// Returns an unused address on the node-local network, or `None` if it is exhausted.
     pub(crate) fn free_address(&self, used: &BTreeSet<Ipv4Addr>) -> Option<Ipv4Addr> {
         self.network
             .subnet
@@ -126,7 +126,8 @@ impl Fabric {
         self.apply(&mut parts).await
     }
 
-    /// `local` is asked when it is this one's turn: what was seen earlier would undo what has come since.
+    /// Updates the node-local state. `local` is evaluated under the lock, so that a stale snapshot
+    /// cannot overwrite a newer one.
     pub(crate) async fn set_local(
         &self,
         local: impl FnOnce() -> Local,
@@ -140,7 +141,8 @@ impl Fabric {
         applied
     }
 
-    /// Returns when the rules are in force: without them a container that gets an interface reaches everything.
+    /// Waits until the firewall rules are applied. A container attached before then would not be
+    /// isolated.
     pub(crate) async fn require(&self) -> Result<(), NetworkError> {
         // The sender is in `self`.
         let _ = self.is_whole.subscribe().wait_for(|is_whole| *is_whole).await;
@@ -152,8 +154,8 @@ impl Fabric {
     }
 
     async fn apply(&self, parts: &mut Parts) -> Result<ApplyReport, NetworkError> {
-        // All that the agent before this one has left goes on until the whole is known: a part alone would take the
-        // other's names and ways away for a moment.
+        // Keep the previous run's state until both parts are known. Applying only one would briefly
+        // remove the other's DNS records and routes.
         let Some(local) = &parts.local else { return Ok(ApplyReport::default()) };
         let mut desired = parts.cluster.clone();
         if parts.has_local {

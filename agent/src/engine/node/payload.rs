@@ -1,6 +1,5 @@
-//! The secrets and configs of this node's tasks, and its logins at registries. They are in memory alone, in a tmpfs of the agent's
-//! own, which outlives the agent and not the host: an agent that starts anew with no manager in reach
-//! has them still.
+//! Stores this node's secrets, configs and registry credentials in a dedicated tmpfs. They never
+//! reach the disk but survive an agent restart, even if no manager is reachable.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, OpenOptions};
@@ -13,25 +12,25 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use prost::Message;
 use shoal_proto::v1::Payload;
 
-/// What is being written.
+/// Name of the temporary file for atomic writes.
 const PARTIAL: &str = "partial";
 
-/// A handle to the folder.
+/// The node's payload store.
 pub(crate) struct Payloads {
     dir: PathBuf,
 }
 
 impl Payloads {
-    /// Mounts the tmpfs, unless an agent before this one has.
+    /// Opens the store, mounting the tmpfs unless it is already mounted.
     pub(crate) fn open(dir: PathBuf) -> io::Result<Self> {
         let builder = || DirBuilder::new().recursive(true).mode(0o700).create(&dir);
         builder()?;
         if !is_mounted(&dir)? {
-            // What is given to tasks may be a program.
+            // Do not set noexec, because a payload may be an executable.
             let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
             let mount =
                 |options: &str| mount(Some("shoal"), &dir, Some("tmpfs"), flags, Some(options));
-            // What is swapped out is on a disk; Linux < 6.4 has no word against it.
+            // Swapping would write secrets to disk. `noswap` requires Linux 6.4.
             match mount("mode=0700,noswap") {
                 Err(Errno::EINVAL) => mount("mode=0700")?,
                 mounted => mounted?,
@@ -45,8 +44,8 @@ impl Payloads {
         self.dir.join(id)
     }
 
-    /// Keeps one that the managers have sent. One without its data is what was kept on disk of one
-    /// that is here.
+    /// Stores a payload from the managers. Payloads without data are stubs loaded from disk and are
+    /// ignored.
     pub(crate) fn keep(&self, payload: &Payload) -> io::Result<()> {
         if payload.data.is_empty() {
             return Ok(());
@@ -58,20 +57,20 @@ impl Payloads {
         fs::rename(partial, self.path(&payload.id))
     }
 
-    /// None when the managers have not sent it.
+    /// Returns a payload, or `None` if the managers have not sent it.
     pub(crate) fn get(&self, id: &str) -> Option<Payload> {
         let bytes = fs::read(self.path(id)).ok()?;
         Payload::decode(&*bytes).ok()
     }
 
-    /// All that are here.
+    /// Returns all stored payloads.
     pub(crate) fn all(&self) -> Vec<Payload> {
         let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
         let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
         names.filter(|name| *name != PARTIAL).filter_map(|name| self.get(&name)).collect()
     }
 
-    /// Takes away all others.
+    /// Deletes all payloads except `ids`.
     pub(crate) fn retain(&self, ids: &BTreeSet<&str>) -> io::Result<()> {
         for entry in fs::read_dir(&self.dir)? {
             let name = entry?.file_name();
@@ -83,12 +82,12 @@ impl Payloads {
         Ok(())
     }
 
-    /// Files made for a task.
+    /// Returns the directory for a task's generated files.
     pub(crate) fn task_dir(&self, task: &str) -> PathBuf {
         self.dir.join("tasks").join(task)
     }
 
-    /// Takes the tmpfs away: the node has nothing left.
+    /// Unmounts the tmpfs. The node must have no containers left.
     pub(crate) fn close(&self) -> io::Result<()> {
         umount2(&self.dir, MntFlags::MNT_DETACH)?;
         fs::remove_dir(&self.dir)
@@ -109,14 +108,14 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sent_is_kept_for_its_owner_until_it_is_taken_away() {
+    fn stores_payloads_privately_until_removed() {
         let dir = tempfile::tempdir().unwrap();
         let payloads = Payloads { dir: dir.path().to_owned() };
         let task_dir = payloads.task_dir("t");
         fs::create_dir_all(&task_dir).unwrap();
         payloads.keep(&payload("a", b"hush")).unwrap();
         payloads.keep(&payload("b", b"\0")).unwrap();
-        // As it comes from the disk, without its data.
+        // Stubs loaded from disk have no data.
         payloads.keep(&payload("a", b"")).unwrap();
         payloads.keep(&payload("c", b"")).unwrap();
         assert_eq!(payloads.get("a"), Some(payload("a", b"hush")));

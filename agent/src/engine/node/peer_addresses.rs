@@ -1,5 +1,5 @@
-//! Where other nodes are. A node may be known by its host's name (`--advertise`). What that means is looked up now and
-//! then, and nobody waits for it; as long as nothing else is found, it is where it was.
+//! Resolves the addresses of nodes that advertise a hostname. Lookups run periodically in the
+//! background, and the last known address is kept if one fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -12,17 +12,17 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
-/// Between two looks at all names.
+/// Interval between lookups of all names.
 const LOOK: Duration = Duration::from_secs(30);
 
-/// Each as `HOST:PORT`, with the address where it was found last.
+/// Last resolved address of each `HOST:PORT`.
 type Names = BTreeMap<String, Option<Ipv4Addr>>;
 
 pub(crate) struct Hosts {
     names: Mutex<Names>,
-    /// This node's.
+    /// This node's advertised name.
     own: OnceLock<String>,
-    /// What an agent that starts while no name can be looked up goes by.
+    /// Cache file, for when the agent starts while DNS is unavailable.
     file: PathBuf,
     asked: Notify,
     found: watch::Sender<()>,
@@ -49,7 +49,8 @@ impl Hosts {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The IPv4 address of `HOST:PORT`, of a name as it is known. One that is new is looked up, see [`Self::found`].
+    /// Returns the known IPv4 address of `HOST:PORT`. A new name is resolved in the background; see
+    /// [`Self::found`].
     pub(crate) fn address(&self, text: &str) -> Option<Ipv4Addr> {
         if let Ok(address) = text.parse::<SocketAddr>() {
             return usable([address]);
@@ -63,7 +64,7 @@ impl Hosts {
         None
     }
 
-    /// The same of this node's own, which is looked up now.
+    /// Resolves this node's advertised address synchronously.
     pub(crate) fn own(&self, text: &str) -> Option<Ipv4Addr> {
         if text.parse::<SocketAddr>().is_err() {
             self.own.get_or_init(|| text.to_owned());
@@ -73,19 +74,20 @@ impl Hosts {
         self.address(text)
     }
 
-    /// Forgets all names but those: a node may go by one after the other.
+    /// Drops all names except `used` and this node's, so that the cache does not grow as nodes
+    /// change names.
     pub(crate) fn retain<'a>(&self, used: impl Iterator<Item = &'a str>) {
         let used: BTreeSet<&str> = used.collect();
         let own = self.own.get();
         self.names().retain(|name, _| used.contains(name.as_str()) || Some(name) == own);
     }
 
-    /// Changes when a name means something else.
+    /// Subscribes to changes in any name's address.
     pub(crate) fn found(&self) -> watch::Receiver<()> {
         self.found.subscribe()
     }
 
-    /// Looks names up. Never ends.
+    /// Resolves all names periodically. Never returns.
     pub(crate) async fn run(&self) {
         loop {
             let names: Vec<String> = self.names().keys().cloned().collect();
@@ -101,17 +103,17 @@ impl Hosts {
         }
     }
 
-    /// Whether a name means something else now.
+    /// Stores lookup results and returns whether any address changed.
     fn take(&self, found: BTreeMap<String, io::Result<Option<Ipv4Addr>>>) -> bool {
         let mut names = self.names();
         let before = names.clone();
         for (name, found) in found {
             match found {
                 Ok(Some(address)) => drop(names.insert(name, Some(address))),
-                Ok(None) => tracing::debug!(name, "it has no IPv4 address that others can use"),
+                Ok(None) => tracing::debug!(name, "node name has no non-loopback IPv4 address"),
                 Err(error) => {
                     let known = names.get(&name).copied().flatten();
-                    tracing::warn!(name, ?known, %error, "a node's name can't be looked up");
+                    tracing::warn!(name, ?known, %error, "cannot resolve node name");
                 }
             }
         }
@@ -121,7 +123,7 @@ impl Hosts {
         let known = names.iter().filter_map(|(name, address)| Some((name, (*address)?)));
         let text: String = known.map(|(name, address)| format!("{name} {address}\n")).collect();
         if let Err(error) = shoal_files::atomic::write(&self.file, text) {
-            tracing::warn!(%error, "can't keep on disk where other nodes are");
+            tracing::warn!(%error, "cannot save node addresses");
         }
         true
     }
@@ -139,27 +141,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_that_can_not_be_looked_up_means_what_it_meant() {
+    fn keeps_last_address_when_lookup_fails() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("hosts");
         let hosts = Hosts::open(file.clone());
         let (here, there) = (Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::new(192, 0, 2, 2));
-        assert_eq!(hosts.address("192.0.2.1:2377"), Some(here), "it is no name");
+        assert_eq!(hosts.address("192.0.2.1:2377"), Some(here), "an IP address needs no lookup");
         assert_eq!(hosts.address("127.0.0.1:2377"), None);
-        assert_eq!(hosts.address("w1.lan:2377"), None, "it is not known yet");
+        assert_eq!(hosts.address("w1.lan:2377"), None, "the name is not resolved yet");
         let find = |hosts: &Hosts, found| hosts.take([("w1.lan:2377".to_owned(), found)].into());
         let fails = || Err(io::Error::other("no server answers"));
         assert!(!find(&hosts, fails()));
         assert!(find(&hosts, Ok(Some(here))) && !find(&hosts, Ok(Some(here))));
         assert!(!find(&hosts, fails()) && !find(&hosts, Ok(None)));
         assert_eq!(hosts.address("w1.lan:2377"), Some(here));
-        assert_eq!(Hosts::open(file).address("w1.lan:2377"), Some(here), "the next agent's too");
+        assert_eq!(Hosts::open(file).address("w1.lan:2377"), Some(here), "the address should survive a restart");
         assert!(find(&hosts, Ok(Some(there))));
         assert_eq!(hosts.address("w1.lan:2377"), Some(there));
     }
 
     #[test]
-    fn names_that_no_node_has_any_more_are_forgotten() {
+    fn drops_unused_names() {
         let dir = tempfile::tempdir().unwrap();
         let hosts = Hosts::open(dir.path().join("hosts"));
         hosts.own("localhost:2377");

@@ -1,9 +1,8 @@
-//! Numbers that the node has given out: those of single containers' ports, and of tasks' ports that are
-//! left to it. The firewall leads each to one container: none is given twice, and none that a service
-//! publishes.
+//! Host port allocation for standalone containers and for task ports that the node chooses. Each
+//! port forwards to one container, so it is never allocated twice or when a service publishes it.
 //!
-//! Services that ask for no number get one of 30000-32767 by the managers, which is none of those that
-//! are picked here; and an operator is refused a number that a task's status says was picked.
+//! The managers allocate automatic service ports from 30000-32767, outside the range used here.
+//! They also reject an explicit port that a task's status reports as allocated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,14 +17,14 @@ use tokio::time::{Instant, sleep};
 
 use super::{Node, StatusStore};
 
-/// The managers tell a node within this that a service is gone.
+/// How long to wait for the node to learn that a conflicting service was removed.
 const NEWS: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_millis(50);
 
-/// Where ports without a range are picked from: Docker's.
+/// Default range for automatic ports, as in Docker.
 const PICKED: RangeInclusive<u32> = 32_768..=60_999;
 
-/// Why a port is not given.
+/// An error from allocating a host port.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PortError {
     #[error("port {port}/{protocol} is already published by {publisher}; choose another")]
@@ -36,12 +35,12 @@ pub(crate) enum PortError {
     Network(#[from] NetworkError),
 }
 
-/// Who has a port of the node's.
+/// The owner of a host port.
 #[derive(Debug, Clone)]
 pub(crate) enum Publisher {
-    /// A single container's or a task's, by its id.
+    /// A standalone container or task, by ID.
     Container(String),
-    /// A service, by its name.
+    /// A service, by name.
     Service(String),
 }
 
@@ -54,18 +53,18 @@ impl fmt::Display for Publisher {
     }
 }
 
-/// What each container was given, by its id.
+/// Allocated ports by container ID.
 type Held = BTreeMap<String, Vec<PortSpec>>;
 
 #[derive(Default)]
 pub(crate) struct Ports {
     held: Mutex<Held>,
-    /// What one is given, the next must see.
+    /// Serializes allocations.
     giving: tokio::sync::Mutex<()>,
 }
 
 impl Ports {
-    /// With what an agent before this one has given to tasks.
+    /// Restores the ports of unfinished tasks from their saved statuses.
     pub(crate) fn open(statuses: &StatusStore) -> Self {
         let ports = Self::default();
         for task in statuses.tasks() {
@@ -81,12 +80,12 @@ impl Ports {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What a container has.
+    /// Returns the ports allocated to a container.
     pub(crate) fn of(&self, owner: &str) -> Vec<PortSpec> {
         self.held().get(owner).cloned().unwrap_or_default()
     }
 
-    /// It has them already.
+    /// Records ports that a container already has.
     pub(crate) fn keep(&self, owner: &str, ports: Vec<PortSpec>) {
         if !ports.is_empty() {
             self.held().insert(owner.to_owned(), ports);
@@ -97,10 +96,12 @@ impl Ports {
         self.held().remove(owner);
     }
 
-    /// Whether a service may have these: no single container has one. What tasks have is handed over.
+    /// Checks that no standalone container uses a service's ports. Ports of tasks are ignored
+    /// because they are handed over.
     ///
     /// # Errors
-    /// Says who has one.
+    ///
+    /// Returns an error that names the port's owner.
     pub(crate) fn check(
         &self,
         wanted: &[PortSpec],
@@ -112,13 +113,16 @@ impl Ports {
         wanted.iter().filter(|port| port.published_port != 0).try_for_each(|one| taken.check(one))
     }
 
-    /// Opens the ports ahead of the container's start, those without a number at the first of their
-    /// range that nobody has. They are the container's until [`Self::release`] and
-    /// [`shoal_network::Engine::release_ports`], which are called after an error too. `before` is what it had
-    /// when it ran last: a service that has come since does not take that from it.
+    /// Allocates and binds a container's ports before it starts. A port without a number gets the
+    /// first free one in its range. `before` lists the ports of its previous run, which take
+    /// precedence over services created since.
+    ///
+    /// The caller must call [`Self::release`] and [`shoal_network::Engine::release_ports`], even
+    /// after an error.
     ///
     /// # Errors
-    /// Somebody has a port, or all of a range.
+    ///
+    /// Returns an error if a port is in use or a range is exhausted.
     pub(crate) async fn give(
         &self,
         node: &Node,
@@ -141,7 +145,7 @@ impl Ports {
             });
             match checked {
                 Ok(()) => break taken,
-                // Its owner may have just removed it, and been told that it is gone.
+                // The service may just have been removed, before this node was notified.
                 Err(PortError::Published { publisher: Publisher::Service(_), .. })
                     if Instant::now() < deadline =>
                 {
@@ -172,7 +176,8 @@ impl Ports {
     }
 }
 
-/// Opens the first port of its range that nobody has. `in_use` by others' datagrams comes last: one container can use all.
+/// Binds the first free port in the requested range. Ports in `in_use` by other UDP flows are tried
+/// last rather than excluded, because one container could occupy them all.
 async fn pick(
     node: &Node,
     owner: &str,
@@ -187,7 +192,7 @@ async fn pick(
     for one in unused.chain(taken.free(wanted).filter(is_in_use)) {
         match node.network.claim_more(owner, port(&one).as_slice()).await {
             Ok(()) => return Ok(one),
-            // By a program of the host's.
+            // A host process has bound the port.
             Err(NetworkError::PortTaken { .. }) => {}
             Err(error) => return Err(error.into()),
         }
@@ -207,7 +212,7 @@ fn range(wanted: &PortSpec) -> RangeInclusive<u32> {
     }
 }
 
-/// Ports of the node that lead somewhere. A program of the host's may have others.
+/// Host ports published by containers and services. Excludes those of host processes.
 struct Taken(Vec<(Publisher, PortSpec)>);
 
 impl Taken {
@@ -240,7 +245,7 @@ impl Taken {
         Err(PortError::Published { port, protocol, publisher })
     }
 
-    /// The port with each number that it may have and nobody else has.
+    /// Returns a copy of `wanted` for each free number in its range.
     fn free(&self, wanted: &PortSpec) -> impl Iterator<Item = PortSpec> {
         let numbers = range(wanted);
         let with = move |number| PortSpec { published_port: number, ..wanted.clone() };
@@ -288,16 +293,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_picked_is_nobody_elses_on_the_node() {
+    fn skips_ports_of_other_containers_and_services() {
         let held = Held::from([
             ("own".to_owned(), vec![port(32_768)]),
             ("other".to_owned(), vec![port(32_769)]),
         ]);
         let services = assigned("web", vec![port(32_770), port(0)]);
         let mut taken = Taken::by_others(&held, &services, "own");
-        assert_eq!(first(&taken, &port(0)), Some(32_768), "its own is no obstacle");
+        assert_eq!(first(&taken, &port(0)), Some(32_768), "the owner's previous port is reusable");
         taken.add("own", &port(32_768));
-        assert_eq!(first(&taken, &port(0)), Some(32_771), "it has that one for another port");
+        assert_eq!(first(&taken, &port(0)), Some(32_771), "the owner now uses 32768 for another port");
         let udp = PortSpec { protocol: PortProtocol::Udp.into(), ..port(0) };
         assert_eq!(first(&taken, &udp), Some(32_768));
         let error = taken.check(&port(32_770)).unwrap_err().to_string();
@@ -307,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_range_the_first_that_is_free_is_picked() {
+    fn picks_first_free_port_in_range() {
         let held = Held::from([("other".to_owned(), vec![port(8000)])]);
         let wanted = |to| PortSpec { published_from: 8000, published_to: to, ..port(0) };
         let taken = Taken::by_others(&held, &Assignments::default(), "own");
@@ -317,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_starts_anew_knows_what_tasks_have() {
+    fn restores_task_ports_after_restart() {
         let dir = tempfile::tempdir().unwrap();
         let records = |name: &str| {
             let folder = dir.path().join(name);

@@ -1,5 +1,5 @@
-//! Whom this node is at registries: who asks for an image may bring a login along, a service may have one of
-//! its own, and the cluster has some for all nodes. The first of these counts.
+//! Selects registry credentials. Those in the request take precedence, then the service's, then the
+//! cluster-wide ones.
 
 use prost::Message as _;
 use shoal_image::{Credentials, Logins};
@@ -7,7 +7,7 @@ use shoal_proto::v1::{Payload, PayloadKind, RegistryLogin, Task};
 
 use super::Node;
 
-/// What a registry is shown of a login.
+/// Converts stored registry credentials to the registry client's type.
 pub(crate) fn credentials(login: RegistryLogin) -> Credentials {
     match login.identity_token.is_empty() {
         true => Credentials::Password { username: login.username, password: login.password },
@@ -16,12 +16,12 @@ pub(crate) fn credentials(login: RegistryLogin) -> Credentials {
 }
 
 impl Node {
-    /// For one who asks by himself.
+    /// Returns the credentials for a client request: its own, then the cluster's.
     pub(crate) fn logins(&self, own: impl IntoIterator<Item = RegistryLogin>) -> Logins {
         self.logins_beside(own, |_| false)
     }
 
-    /// For a task's image.
+    /// Returns the credentials for pulling a task's image: its service's, then the cluster's.
     pub(crate) fn task_logins(&self, task: &Task) -> Logins {
         let is_own = |payload: &Payload| {
             let spec = payload.spec.as_ref();
@@ -38,7 +38,7 @@ impl Node {
         is_own: impl Fn(&Payload) -> bool,
     ) -> Logins {
         let mut kept = self.payloads.all();
-        // A newer one may be here before the older is taken away.
+        // Prefer the newest version, which can arrive before the old one is removed.
         kept.sort_by_key(|payload| std::cmp::Reverse(payload.number));
         let is_clusters = |payload: &Payload| {
             payload.spec.as_ref().is_some_and(|spec| spec.kind() == PayloadKind::Login)

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
-/// Tasks whose end is somebody's wish to have them anew.
+/// Tasks that are being stopped for a manual restart.
 #[derive(Debug, Default)]
 pub(crate) struct Restarts(Mutex<BTreeSet<String>>);
 
@@ -12,7 +12,7 @@ impl Restarts {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(task.to_owned());
     }
 
-    /// Whether that was asked for; it is done then.
+    /// Returns whether a restart was requested for the task, and clears the request.
     pub(crate) fn take(&self, task: &str) -> bool {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(task)
     }

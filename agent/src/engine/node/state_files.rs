@@ -1,8 +1,8 @@
-//! Small files that an agent goes on from when it starts anew: one each for what it has to remember.
+//! Small state files from which the agent resumes after a restart.
 //!
-//! Whenever the agent ends, the old one or the new one is there. A power cut can leave one empty, so
-//! whoever reads takes nothing for granted. What finds no room on the disk goes to the run folder, which
-//! is memory, until there is room again: without it, what has ended would run once more.
+//! Writes are atomic if the agent crashes, but a power failure can leave a file empty, and readers
+//! must handle that. While the disk is full, files go to the memory-backed run directory. Otherwise
+//! finished containers would run again after an agent restart.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
@@ -16,28 +16,31 @@ use std::time::Duration;
 use shoal_files::atomic;
 use shoal_files::fsync::sync_entry;
 
-/// Between two tries to save.
+/// Interval between attempts to write to a full disk.
 pub(super) const AGAIN: Duration = Duration::from_millis(200);
 
-/// Clones are of the same files.
+/// A directory of state files with an in-memory fallback. Clones share the files.
 #[derive(Debug, Clone)]
 pub(crate) struct Records {
     dir: PathBuf,
     spare: PathBuf,
-    /// Whether a thread brings what is in the spare folder to the disk. Held while a file is written.
+    /// Whether a thread is moving fallback files to the disk. The lock also serializes writes.
     is_catching_up: Arc<Mutex<bool>>,
 }
 
 impl Records {
+    /// Opens the state directory and its fallback, creating them if needed.
+    ///
     /// # Errors
-    /// A folder can't be made or read.
+    ///
+    /// Returns an error if a directory cannot be created or read.
     pub(crate) fn open(dir: PathBuf, spare: PathBuf) -> io::Result<Self> {
         for folder in [&dir, &spare] {
-            // Specs hold what is nobody else's to read.
+            // Specs can contain sensitive data.
             DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
             for entry in fs::read_dir(folder)? {
                 let path = entry?.path();
-                // Not finished when an agent before this one ended.
+                // Remove writes that a previous run did not finish.
                 if path.extension().is_some_and(|ending| ending == atomic::PARTIAL_EXTENSION) {
                     fs::remove_file(&path)?;
                 }
@@ -50,26 +53,30 @@ impl Records {
         Ok(records)
     }
 
+    /// Saves a file atomically, without fsync.
+    ///
     /// # Errors
-    /// There is room for it nowhere.
+    ///
+    /// Returns an error if neither the disk nor the fallback directory can be written.
     pub(crate) fn save(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let mut is_catching_up = self.lock();
         let Err(error) = atomic::replace_unsynced(&self.dir.join(name), bytes) else {
             return remove(&self.spare.join(name));
         };
         atomic::replace_unsynced(&self.spare.join(name), bytes).map_err(|_| error)?;
-        // For a reboot before there is room. Where it fails, the spare one counts until then.
+        // Try to overwrite in place, in case the host reboots before space is freed. Until then the
+        // fallback copy is authoritative.
         let _ = overwrite(&self.dir.join(name), bytes);
         self.catch_up(&mut is_catching_up);
         Ok(())
     }
 
-    /// Whether all that was saved outlives a reboot.
+    /// Returns whether all saved files are on disk and would survive a reboot.
     pub(crate) fn is_on_disk(&self) -> bool {
         !*self.lock()
     }
 
-    /// Has what is in the spare folder go to the disk as soon as that takes it.
+    /// Starts a thread that moves the fallback files to the disk once it has space.
     fn catch_up(&self, is_catching_up: &mut bool) {
         let this = self.clone();
         let work = move || {
@@ -82,7 +89,7 @@ impl Records {
                 }
             }
         };
-        // Without a thread, the next that is saved tries again.
+        // If the thread cannot be started, the next save tries again.
         *is_catching_up = *is_catching_up
             || thread::Builder::new().name("records".to_owned()).spawn(work).is_ok();
     }
@@ -105,15 +112,16 @@ impl Records {
         self.is_catching_up.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The same, and a power cut changes nothing about it. Waits for the disk.
+    /// Saves a file atomically and durably (fsync).
     pub(crate) fn save_for_good(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         atomic::replace(&self.dir.join(name), |file| file.write_all(bytes))
     }
 
-    /// Waits until the disk has what was saved last, or that it was removed.
+    /// Syncs the last save or removal of a file to disk.
     ///
     /// # Errors
-    /// It has found no room there so far, or the disk can't be written.
+    ///
+    /// Returns an error if the file is only in the fallback directory or the sync fails.
     pub(crate) fn sync(&self, name: &str) -> io::Result<()> {
         let path = self.dir.join(name);
         {
@@ -126,29 +134,33 @@ impl Records {
         sync_entry(&path)
     }
 
-    /// The newest; none when there is none. One that can't be read is as one that a power cut has emptied.
+    /// Returns a file's latest content, or `None` if it does not exist. An unreadable file is
+    /// returned as empty, like one lost in a power failure.
     pub(crate) fn read(&self, name: &str) -> Option<Vec<u8>> {
         [&self.spare, &self.dir].into_iter().find_map(|dir| match fs::read(dir.join(name)) {
             Ok(bytes) => Some(bytes),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            // An agent that is out of descriptors hears of that first.
+            // `EMFILE` is reported even if the file does not exist.
             Err(_) if matches!(dir.join(name).try_exists(), Ok(false)) => None,
             Err(error) => {
-                tracing::error!(path = %dir.join(name).display(), %error, "a record can't be read");
+                tracing::error!(path = %dir.join(name).display(), %error, "cannot read the state file");
                 Some(Vec::new())
             }
         })
     }
 
-    /// Fine when there is none.
+    /// Removes a file if it exists.
     pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
         let _writing = self.lock();
         remove(&self.spare.join(name))?;
         remove(&self.dir.join(name))
     }
 
+    /// Returns the names of all state files.
+    ///
     /// # Errors
-    /// The folder can't be read.
+    ///
+    /// Returns an error if a directory cannot be read.
     pub(crate) fn names(&self) -> io::Result<BTreeSet<String>> {
         let mut names = BTreeSet::new();
         for dir in [&self.dir, &self.spare] {
@@ -164,7 +176,7 @@ impl Records {
     }
 }
 
-/// In the room that the old one has, if that is enough.
+/// Overwrites a file in place if the data fits in its allocated blocks.
 fn overwrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = fs::File::options().write(true).open(path)?;
     // In blocks of 512 bytes (stat(2)).
@@ -187,22 +199,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_finds_no_room_is_kept_in_memory_until_there_is_some() {
+    fn falls_back_to_memory_while_disk_is_full() {
         let dir = tempfile::tempdir().unwrap();
         let (disk, spare) = (dir.path().join("disk"), dir.path().join("run"));
         let records = Records::open(disk.clone(), spare.clone()).unwrap();
         records.save("a", b"old").unwrap();
-        // As good as full: nothing can be made there.
+        // Simulate a full disk by making the directory unusable.
         fs::rename(&disk, dir.path().join("away")).unwrap();
         fs::write(&disk, "").unwrap();
         records.save("a", b"new").unwrap();
         fs::remove_file(&disk).unwrap();
         fs::rename(dir.path().join("away"), &disk).unwrap();
-        assert_eq!(records.read("a").unwrap(), b"new", "the disk has the old one");
+        assert_eq!(records.read("a").unwrap(), b"new", "the fallback copy takes precedence");
         while !records.is_on_disk() {
             thread::sleep(AGAIN / 10);
         }
-        assert_eq!(fs::read(disk.join("a")).unwrap(), b"new", "it outlives a reboot");
+        assert_eq!(fs::read(disk.join("a")).unwrap(), b"new", "the file should reach the disk");
         records.save("a", b"newer").unwrap();
         assert_eq!(fs::read(disk.join("a")).unwrap(), b"newer");
         assert!(!spare.join("a").exists());
@@ -210,6 +222,6 @@ mod tests {
         records.remove("a").unwrap();
         assert_eq!(records.read("a"), None);
         fs::create_dir(disk.join("a")).unwrap();
-        assert_eq!(records.read("a"), Some(Vec::new()), "it is there, and can't be read");
+        assert_eq!(records.read("a"), Some(Vec::new()), "an unreadable file reads as empty");
     }
 }

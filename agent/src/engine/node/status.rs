@@ -1,8 +1,8 @@
-//! What the agent keeps on disk: its assignments and each task's last status. An agent that
-//! starts anew goes on from there, with or without a manager in reach.
+//! Persists the node's assignments and each task's last status, so that a restarted agent can
+//! resume without a manager.
 //!
-//! The files are read once. From then on what counts is in memory: an agent that is out of room or of descriptors for a
-//! while must not take a task that it can't read or write of for one that it has never had.
+//! The files are read once, and memory is authoritative afterwards. A temporary lack of disk space
+//! or descriptors must not make a known task look new.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -23,13 +23,13 @@ pub(crate) struct StatusStore {
     has_lost_assignments: bool,
     assignments: Mutex<Assignments>,
     statuses: Mutex<BTreeMap<String, TaskStatus>>,
-    /// Held while a file is written.
+    /// Pending writes. The lock is held while writing.
     unsaved: Mutex<Unsaved>,
-    /// Something could not be saved.
+    /// Notified when a save fails.
     failed: Notify,
 }
 
-/// What is not on disk as it is in memory.
+/// State that has changed in memory but has not been saved.
 #[derive(Default)]
 struct Unsaved {
     assignments: bool,
@@ -37,8 +37,11 @@ struct Unsaved {
 }
 
 impl StatusStore {
+    /// Loads the saved assignments and statuses.
+    ///
     /// # Errors
-    /// The folder of the tasks can't be read.
+    ///
+    /// Returns an error if the task directory cannot be read.
     pub(crate) fn open(own: Records, tasks: Records) -> io::Result<Self> {
         let assignments = own.read(ASSIGNMENTS).map(|bytes| read::<Assignments>(&bytes));
         let status = |task: String| {
@@ -56,19 +59,22 @@ impl StatusStore {
         })
     }
 
-    /// As of the last [`Self::save_assignments`]. What could not be read counts as nothing: the
-    /// manager tells everything again.
+    /// Returns the assignments from the last [`Self::save_assignments`]. Unreadable assignments
+    /// count as empty, since the manager resends them.
     pub(crate) fn assignments(&self) -> Assignments {
         lock(&self.assignments).clone()
     }
 
-    /// There were some, and a power cut has left nothing that can be read.
+    /// Returns whether the assignments file existed but was unreadable, as after a power failure.
     pub(crate) fn has_lost_assignments(&self) -> bool {
         self.has_lost_assignments
     }
 
+    /// Updates and saves the assignments.
+    ///
     /// # Errors
-    /// They are not on disk; this agent knows them all the same.
+    ///
+    /// Returns an error if saving fails. The in-memory state is still updated.
     pub(crate) fn save_assignments(&self, assignments: Assignments) -> io::Result<()> {
         *lock(&self.assignments) = assignments;
         lock(&self.unsaved).assignments = true;
@@ -79,48 +85,52 @@ impl StatusStore {
         lock(&self.statuses).get(task).cloned()
     }
 
+    /// Updates and saves a task's status.
+    ///
     /// # Errors
-    /// It is not on disk; this agent knows it all the same.
+    ///
+    /// Returns an error if saving fails. The in-memory state is still updated.
     pub(crate) fn save_status(&self, task: &str, status: &TaskStatus) -> io::Result<()> {
         lock(&self.statuses).insert(task.to_owned(), status.clone());
         lock(&self.unsaved).tasks.insert(task.to_owned());
         self.save()
     }
 
-    /// Saves what could not be, as soon as it can. Never ends.
+    /// Retries failed saves. Never returns.
     pub(crate) async fn catch_up(&self) {
         loop {
             self.failed.notified().await;
             tokio::time::sleep(AGAIN).await;
-            // Who has met the error first has told it.
+            // The original caller has already reported the error.
             let _ = self.save();
         }
     }
 
-    /// Whether an agent would know all that this one does, after a reboot.
+    /// Returns whether all state is on disk and would survive a reboot.
     pub(crate) fn is_on_disk(&self) -> bool {
         let unsaved = lock(&self.unsaved);
         let is_saved = !unsaved.assignments && unsaved.tasks.is_empty();
         is_saved && self.own.is_on_disk() && self.tasks.is_on_disk()
     }
 
-    /// Waits until it would.
+    /// Waits until all state is on disk.
     pub(crate) async fn until_on_disk(&self) {
         while !self.is_on_disk() {
             tokio::time::sleep(AGAIN).await;
         }
     }
 
-    /// Waits until an agent would know of the task after a power cut too.
+    /// Syncs the assignments and a task's status, so that they survive a power failure.
     ///
     /// # Errors
-    /// The disk does not take it.
+    ///
+    /// Returns an error if the disk is full or the sync fails.
     pub(crate) fn sync(&self, task: &str) -> io::Result<()> {
         self.own.sync(ASSIGNMENTS)?;
         self.tasks.sync(task)
     }
 
-    /// Writes all that is not on disk yet.
+    /// Writes all unsaved state.
     fn save(&self) -> io::Result<()> {
         let (mut unsaved, mut saved) = (lock(&self.unsaved), Ok(()));
         let mut fails = |one: io::Result<()>| one.map_err(|error| saved = Err(error)).is_err();
@@ -141,7 +151,7 @@ impl StatusStore {
         self.tasks.remove(task)
     }
 
-    /// Tasks that a status is kept of.
+    /// Returns the IDs of all tasks with a stored status.
     pub(crate) fn tasks(&self) -> Vec<String> {
         lock(&self.statuses).keys().cloned().collect()
     }
@@ -151,14 +161,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Of a task whose status is lost, its container tells whether it runs.
+/// Returns a placeholder for a lost status. The task's container then determines its real state.
 fn lost(task: &str) -> TaskStatus {
     let mut status = TaskStatus { container_id: task.to_owned(), ..TaskStatus::default() };
     status.set_state(TaskState::Starting);
     status
 }
 
-/// None of what a power cut has emptied: each message says something.
+/// Decodes a message. Valid messages are never empty, so an empty file counts as lost.
 fn read<M: Message + Default>(bytes: &[u8]) -> Option<M> {
     (!bytes.is_empty()).then(|| M::decode(bytes).ok()).flatten()
 }
@@ -170,7 +180,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_cant_be_saved_is_known_and_saved_later() {
+    async fn keeps_state_in_memory_and_retries_failed_save() {
         let dir = tempfile::tempdir().unwrap();
         let (folder, away) = (dir.path().join("records"), dir.path().join("away"));
         let records = |name| Records::open(folder.join(name), folder.join("spare")).unwrap();

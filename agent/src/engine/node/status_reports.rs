@@ -1,5 +1,5 @@
-//! The newest status of each task, on its way to the managers: a session sends what has changed,
-//! a new session sends all.
+//! Queue of the latest task statuses to send to the managers. A new session sends all of them, and
+//! then only changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -8,12 +8,14 @@ use prost::Message as _;
 use shoal_proto::v1::{TaskStatus, TaskStatusUpdate};
 use tokio::sync::Notify;
 
-/// Characters of a text for people; the managers keep no more. An error may repeat whatever an image says.
+/// Maximum characters in a status message, matching the managers' limit. Errors can quote arbitrary
+/// image content.
 const LONGEST_TEXT: usize = 4096;
-/// Bytes after which a message takes no further status. A manager ends the session for one of four times that.
+/// Batch size in bytes at which no more statuses are added. Managers close the session on a message
+/// four times as large.
 const MOST_AT_ONCE: usize = 1 << 20;
 
-/// Leaves of a status's texts what is worth keeping and sending.
+/// Truncates a status's messages to the maximum length.
 pub(crate) fn shorten(status: &mut TaskStatus) {
     for text in [&mut status.message, &mut status.error] {
         if let Some((end, _)) = text.char_indices().nth(LONGEST_TEXT) {
@@ -54,7 +56,7 @@ impl Reports {
         state.unsent.remove(task);
     }
 
-    /// A session has begun: its manager is to hear everything.
+    /// Marks all statuses as unsent, for a new session.
     pub(crate) fn resend_all(&self) {
         let mut state = self.state();
         state.unsent = state.newest.keys().cloned().collect();
@@ -62,7 +64,7 @@ impl Reports {
         self.changed.notify_one();
     }
 
-    /// Waits until there is something to send, and takes it.
+    /// Waits for unsent statuses and returns the next batch.
     pub(crate) async fn take(&self) -> Vec<TaskStatusUpdate> {
         loop {
             let taken = self.take_now();
@@ -93,7 +95,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn no_message_is_too_large_whatever_tasks_have_to_say() {
+    async fn limits_batch_size() {
         let reports = Reports::default();
         for (task, length) in [5 << 20].into_iter().chain([4000; 2000]).enumerate() {
             let status = TaskStatus { error: "e".repeat(length), ..TaskStatus::default() };

@@ -1,5 +1,4 @@
-//! Whether a container's users are the host's, or those of a user namespace (docker run, "--userns";
-//! dockerd, "--userns-remap").
+//! User namespace policy and ID allocation (docker run, "--userns"; dockerd, "--userns-remap").
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
@@ -9,27 +8,28 @@ use shoal_runtime::IdRange;
 
 use crate::host::user::can_log_in;
 
-/// The last of the numbers that systemd keeps for containers (its documentation, "Users, Groups,
-/// UIDs and GIDs on systemd Systems"): nobody's on any usual host.
+/// Default ID range: the top of the range that systemd reserves for containers ("Users, Groups,
+/// UIDs and GIDs on systemd Systems"), which is normally unused.
 const DEFAULT: IdRange = IdRange { uid: 0x5000_0000, gid: 0x5000_0000, count: 0x2000_0000 };
-/// As many as images count on.
+/// Number of IDs per container. Images expect 65536.
 const PART: u32 = 0x1_0000;
 
-/// A node's rule.
+/// A node's user namespace policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Users {
-    /// The ids of all user namespaces.
+    /// Host ID range from which all user namespaces are allocated.
     range: IdRange,
-    /// Containers that ask for nothing have one.
+    /// Whether containers run in a user namespace by default.
     by_default: bool,
 }
 
 impl Users {
-    /// The rule for a setting: none, `default`, `FIRST:COUNT`, or the name of a user whose
-    /// subordinate ids in /etc/subuid and /etc/subgid are taken.
+    /// Parses the `userns-remap` setting: unset, `default`, `FIRST:COUNT`, or a user whose ranges
+    /// in /etc/subuid and /etc/subgid to use.
     ///
     /// # Errors
-    /// It names no such ids, or some of them are somebody's who can log in.
+    ///
+    /// Returns an error if the range is invalid or overlaps the IDs of a user who can log in.
     pub(crate) fn of(setting: Option<&str>) -> Result<Self, String> {
         Self::on_host(setting, Path::new("/etc"), can_log_in)
     }
@@ -47,7 +47,8 @@ impl Users {
                 if let Some(login) = any_master(DEFAULT) {
                     tracing::warn!(
                         login,
-                        "has ids of containers with --userns remapped, and so all rights there"
+                        "a local user's IDs overlap the --userns remapped range, which gives \
+                         that user full access to those containers"
                     );
                 }
                 return Ok(Self { range: DEFAULT, by_default: false });
@@ -61,22 +62,25 @@ impl Users {
             },
         };
         if range.uid == 0 || range.gid == 0 || range.count < 1000 {
-            return Err("the ids must leave out 0, and be 1000 at the least".to_owned());
+            return Err("the range must exclude ID 0 and contain at least 1000 IDs".to_owned());
         }
         let IdRange { uid: first, count, .. } = IdRange::OWNERS;
         if range.uid < first + count && first < range.uid.saturating_add(range.count) {
-            return Err(format!("the ids must leave out {first}:{count}, who own the namespaces"));
+            return Err(format!("the range must not overlap {first}:{count}, which is reserved for namespace \
+                 owners"));
         }
         if let Some(login) = any_master(range) {
             return Err(format!(
-                "{login} can log in on this host and has some of these ids (/etc/passwd, /etc/subuid, /etc/subgid), and so \
-                 all rights in containers that have them; take \"default\", or ids of a user without a login shell"
+                "{login} can log in on this host and owns some of these IDs (/etc/passwd, \
+                 /etc/subuid, /etc/subgid), which grants full access to containers that use \
+                 them; use \"default\", or the IDs of a user without a login shell"
             ));
         }
         Ok(Self { range, by_default: true })
     }
 
-    /// The ids that the container's are some of; none: they are the host's.
+    /// Returns the range from which the container's IDs are allocated, or `None` if it uses the
+    /// host's user namespace.
     pub(crate) fn range(self, spec: &ContainerSpec) -> Result<Option<IdRange>, String> {
         let remapped = match spec.userns_mode.as_str() {
             "host" => false,
@@ -84,7 +88,7 @@ impl Users {
             "" => self.by_default,
             other => {
                 return Err(format!(
-                    "user namespace mode {other:?} is unknown; there are host and remapped"
+                    "user namespace mode {other:?} is unknown; valid values: host and remapped"
                 ));
             }
         };
@@ -100,15 +104,16 @@ impl Users {
         ];
         match clash.iter().find(|(_, wanted)| *wanted) {
             Some((option, _)) => Err(format!(
-                "{option} is of no use in a user namespace, whose root has no rights on the host; \
-                 add --userns host"
+                "{option} cannot be used in a user namespace, whose root has no privileges on \
+                 the host; add --userns host"
             )),
             None => Ok(Some(self.range)),
         }
     }
 }
 
-/// The first part for all that need a certain one, and for each other any.
+/// Selects a block of IDs: the first if `is_first`, and otherwise one derived from a hash of the
+/// container ID.
 pub(crate) fn part(range: IdRange, container: &str, is_first: bool) -> IdRange {
     let others = (range.count / PART).saturating_sub(1);
     if others == 0 {
@@ -127,7 +132,7 @@ fn numbers(first: &str, count: &str) -> Option<(u32, u32)> {
     Some((first, count))
 }
 
-/// The first range of the user's in each file (subuid(5)).
+/// Returns the user's first subordinate UID and GID ranges (subuid(5)).
 fn subordinate(user: &str, etc: &Path) -> Result<IdRange, String> {
     let find = |file: &str| {
         let path = etc.join(file);
@@ -140,17 +145,17 @@ fn subordinate(user: &str, etc: &Path) -> Result<IdRange, String> {
     Ok(IdRange { uid, gid, count: users.min(groups) })
 }
 
-/// A line of such a file: whom it gives which ids.
+/// Parses a subuid or subgid line into its owner and range.
 fn given(line: &str) -> Option<(&str, (u32, u32))> {
     let (owner, range) = line.split_once(':')?;
     let (first, count) = range.split_once(':')?;
     Some((owner, numbers(first.trim(), count.trim())?))
 }
 
-/// Somebody who can log in and has some of the ids: one is his own, or newuidmap(1) lets him be root of a user namespace that
-/// has them. In containers with these ids he may do all that their root may.
+/// Returns a user who can log in and whose UID or subordinate IDs (newuidmap(1)) overlap `range`.
+/// That user would have root's access in containers with these IDs.
 fn master(range: IdRange, etc: &Path, can_log_in: impl Fn(&str) -> bool) -> Option<String> {
-    /// A line of /etc/passwd (passwd(5)).
+    /// Parses the name and UID from a passwd(5) line.
     fn own(line: &str) -> Option<(&str, (u32, u32))> {
         let mut fields = line.split(':');
         Some((fields.next()?, (fields.nth(1)?.parse().ok()?, 1)))
@@ -176,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_nodes_rule_is_a_range_or_a_users_subordinate_ids() {
+    fn parses_range_or_subordinate_ids() {
         let dir = etc("", "web:100000:65536\nweb2:165536:70000\n", "web2:300000:65536\n");
         let of = |setting| Users::on_host(setting, dir.path(), |_| false);
         let range = of(Some("200000:65536")).unwrap();
@@ -190,9 +195,9 @@ mod tests {
         assert!(of(Some("web")).unwrap_err().contains("subgid"));
     }
 
-    /// Whoever has a container's ids is as good as its root, however he has come by them.
+    /// A user who controls a container's IDs in any way has the same access as its root.
     #[test]
-    fn nobody_who_can_log_in_has_ids_of_containers() {
+    fn rejects_ranges_overlapping_login_users() {
         let passwd = "root:x:0:0::/root:/bin/sh\nann:x:1000:1000::/home/ann:/bin/sh\n";
         let ranges = "ann:100000:65536\nshoal:200000:65536\nroot:400000:65536\n";
         let dir = etc(passwd, ranges, "ann:300000:65536\nshoal:200000:65536\n");
@@ -215,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn each_container_has_a_part_of_its_own_where_there_are_several() {
+    fn assigns_distinct_blocks_when_range_allows() {
         let parts: BTreeSet<u32> = (0..100)
             .map(|number| {
                 let part = part(DEFAULT, &number.to_string(), false);
@@ -231,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_may_choose_where_it_makes_sense() {
+    fn container_mode_overrides_default() {
         let of = |by_default: bool, mode: &str, network: &str| {
             let spec = ContainerSpec {
                 userns_mode: mode.to_owned(),

@@ -33,69 +33,71 @@ use options::asked_options;
 use references::Holders;
 
 const LABELS: &str = "labels.json";
-/// What a folder is called whose volume is gone and whose files are not yet.
+/// Name prefix of a removed volume's directory while its files are being deleted.
 const GONE: &str = ".gone-";
-/// The folder with its own files, or with what is mounted for it.
+/// Subdirectory that holds a volume's data or serves as its mount point.
 const FILES: &str = "_data";
 
 pub(crate) struct Volumes {
     dir: PathBuf,
-    /// The names of those that are no task's own.
+    /// Names of the named volumes.
     names: watch::Sender<BTreeSet<String>>,
-    /// Held while one is made or taken away.
+    /// Held while a volume is created or removed.
     changing: Mutex<()>,
     gone: AtomicU64,
     mounts: Mounts,
-    /// Who has a volume's own folder, which options would hide.
+    /// Current users of plain directory volumes, whose data would be hidden if mount options were
+    /// added.
     folder_holders: Holders,
 }
 
-/// What is known of a volume.
+/// A volume's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Volume {
     pub(crate) name: String,
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) options: BTreeMap<String, String>,
     pub(crate) created: Option<SystemTime>,
-    /// It was made for one container.
+    /// Whether this is an anonymous volume.
     pub(crate) is_anonymous: bool,
 }
 
-/// Why a volume can't be had, made or taken away.
+/// An error from using, creating or removing a volume.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum VolumeError {
     #[error(
-        "{0:?} can't be a volume's name: letters and digits, after the first one also \"_\", \".\" \
-         and \"-\", and not what volumes of single containers are called"
+        "invalid volume name {0:?}: expected a letter or digit followed by letters, digits, \
+         \"_\", \".\" or \"-\", and not the format reserved for anonymous volumes"
     )]
     Name(String),
     #[error("no such volume: {0}")]
     Missing(String),
-    #[error("volume {name} is in use by {}; remove what uses it first", users.join(", "))]
+    #[error("volume {name} is in use by {}; remove those containers first", users.join(", "))]
     InUse { name: String, users: Vec<String> },
     #[error("{}: {source}", path.display())]
     Files { path: PathBuf, source: io::Error },
-    #[error("volume {0} was to be made elsewhere, and is not on this node")]
+    #[error("external volume {0} not found on this node")]
     External(String),
     #[error("volume {name}: {error}")]
     Options { name: String, error: VolumeOptionError },
     #[error(
-        "volume {0} was made by hand with other options; use it as an external one, or remove it with \
-         \"ctl volume rm\""
+        "volume {0} was created manually with different options; declare it as external, or \
+         remove it with \"ctl volume rm\""
     )]
     Differs(String),
     #[error(
-        "volume {name} has files of its own on this node, which {mount} would hide; give the new one \
-         another name, or remove it with all that is in it: \"ctl volume rm {name}\""
+        "volume {name} contains local data on this node, which {mount} would hide; use another \
+         volume name, or delete the volume and its data with \"ctl volume rm {name}\""
     )]
     HasFiles { name: String, mount: String },
     #[error(
-        "volume {name} is in use as a folder of this node, and {mount} would hide what is written there; \
-         stop what uses it, or give the new one another name"
+        "volume {name} is in use as a local directory, and {mount} would hide the data written \
+         to it; stop the containers that use it, or use another volume name"
     )]
     Held { name: String, mount: String },
     #[error(
-        "volume {0} has been given other options since the container had it; \"ctl export\" gives the container's own files"
+        "the options of volume {0} have changed since the container used it; use \"ctl export\" \
+         to get the container's own files"
     )]
     Changed(String),
     #[error("volume {name}: {error}")]
@@ -118,7 +120,7 @@ impl Volumes {
         Ok(volumes)
     }
 
-    /// What an agent before this one has not come to take away.
+    /// Finishes removals that a previous run left incomplete.
     fn finish_removals(&self) -> io::Result<()> {
         for entry in fs::read_dir(&self.dir)? {
             let entry = entry?;
@@ -126,7 +128,7 @@ impl Volumes {
                 && let Err(error) =
                     detach(&entry.path().join(FILES)).and_then(|()| remove_tree(&entry.path()))
             {
-                tracing::warn!(path = %entry.path().display(), %error, "can't take it away");
+                tracing::warn!(path = %entry.path().display(), %error, "cannot delete the removed volume's files");
             }
         }
         Ok(())
@@ -136,17 +138,17 @@ impl Volumes {
         self.changing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The names of those that have one, in order, and each time that they are others.
+    /// Rescans the named volumes and subscribes to changes in their names.
     pub(crate) fn names(&self) -> watch::Receiver<BTreeSet<String>> {
-        // One that somebody took away by hand is still among those known.
+        // Rescan, because a volume may have been deleted manually.
         if let Err(error) = self.look() {
             tracing::warn!(%error, "can't list the volumes");
         }
         self.names.subscribe()
     }
 
-    /// Reads the folder while nobody else changes the names: whatever is made meanwhile is added
-    /// afterwards.
+    /// Reloads the names while holding the channel's lock, so that concurrently created volumes are
+    /// added afterwards.
     fn look(&self) -> io::Result<()> {
         let mut looked = Ok(());
         self.names.send_if_modified(|known| match list(&self.dir) {
@@ -163,11 +165,12 @@ impl Volumes {
         looked
     }
 
-    /// The volume's files, as a container's mount asks for them: it is made when there is none yet, and
-    /// mounted until the holder releases it: a container, or whoever copies its files. Waits for a server.
+    /// Returns the path of a volume's data, creating and mounting the volume if needed. It stays
+    /// mounted until `holder`, a container or a copy, releases it. May block on a file server.
     ///
     /// # Errors
-    /// It can't be had so.
+    ///
+    /// Returns an error if the volume cannot be created or mounted, or its options conflict.
     pub(crate) fn provide(
         &self,
         name: &str,
@@ -187,20 +190,21 @@ impl Volumes {
         match Path::new(&source.device).exists() {
             true => Ok(source.device.into()),
             false => {
-                let error = format!("there is no {} on this node", source.device);
+                let error = format!("{} does not exist on this node", source.device);
                 Err(failed(io::Error::other(error)))
             }
         }
     }
 
-    /// Makes it where there is none. Returns what it is made of, and whether that is something else now than it was.
+    /// Creates the volume if it is missing. Returns its backing source and whether that has
+    /// changed.
     fn settle(
         &self,
         name: &str,
         mount: &Mount,
         holder: &str,
     ) -> Result<(Source, bool), VolumeError> {
-        // It may be made of placeholders, which nobody else has seen filled in.
+        // The name may come from a template, so it has not been validated yet.
         if !is_name(name) {
             return Err(VolumeError::Name(name.to_owned()));
         }
@@ -221,19 +225,19 @@ impl Volumes {
             None => (self.source(name)?, false),
         };
         if source.kind == Kind::Folder {
-            // A full disk must not keep out the container that comes to make room.
+            // Ignore errors, so that a container can still start on a full disk to free space.
             let _ = self.folder_holders.add(name, holder);
         }
         Ok((source, is_renewed))
     }
 
-    /// A container has ended: what nobody else has is unmounted.
+    /// Releases a holder's volumes and unmounts those that are no longer used.
     pub(crate) fn release(&self, holder: &str) {
         self.folder_holders.remove(holder);
         self.mounts.release(|name| self.path(name), holder);
     }
 
-    /// What an agent before this one has mounted for others than these has nobody any more.
+    /// Releases the holders from a previous run that are not in `running`.
     pub(crate) fn release_others(&self, running: &BTreeSet<String>) {
         let holders = &self.mounts.holders() | &self.folder_holders.all();
         holders.iter().filter(|one| !running.contains(*one)).for_each(|one| self.release(one));
@@ -247,7 +251,7 @@ impl Volumes {
         text.and_then(write).map_err(self.failed(name))
     }
 
-    /// The error of its folder.
+    /// Returns a function that adds the volume's path to an I/O error.
     fn failed(&self, name: &str) -> impl FnOnce(io::Error) -> VolumeError + use<> {
         let path = self.folder(name);
         move |source| VolumeError::Files { path, source }
@@ -261,10 +265,12 @@ impl Volumes {
         Ok(())
     }
 
-    /// Makes one; one that is there with these options stays as it is.
+    /// Creates a named volume. An existing volume with the same options is left unchanged.
     ///
     /// # Errors
-    /// It can't be called so, can't have these options or has others, or the folder can't be made.
+    ///
+    /// Returns an error if the name or options are invalid, the volume exists with different
+    /// options, or its directory cannot be created.
     pub(crate) fn create(
         &self,
         name: &str,
@@ -290,10 +296,11 @@ impl Volumes {
         Ok(self.volume(name.to_owned()))
     }
 
-    /// All of them by name, the anonymous ones with them.
+    /// Returns all volumes, including anonymous ones, sorted by name.
     ///
     /// # Errors
-    /// The folder can't be read.
+    ///
+    /// Returns an error if the volumes directory cannot be read.
     pub(crate) fn all(&self) -> Result<Vec<Volume>, VolumeError> {
         Ok(self.folders()?.into_iter().map(|name| self.volume(name)).collect())
     }
@@ -306,10 +313,11 @@ impl Volumes {
         entries(&self.dir).map_err(|source| VolumeError::Files { path: self.dir.clone(), source })
     }
 
-    /// The one of that name.
+    /// Looks up a volume by name.
     ///
     /// # Errors
-    /// There is none.
+    ///
+    /// Returns an error if it does not exist.
     pub(crate) fn find(&self, name: &str) -> Result<Volume, VolumeError> {
         match self.folders()?.contains(name) {
             true => Ok(self.volume(name.to_owned())),
@@ -325,24 +333,25 @@ impl Volumes {
         Volume {
             labels: labels.unwrap_or_default(),
             options: self.recorded(&name).unwrap_or_default().options,
-            // Not every file system knows when a folder was made.
+            // Not every filesystem records the creation time.
             created: made.and_then(|made| made.created().or_else(|_| made.modified()).ok()),
             is_anonymous: is_anonymous(&name),
             name,
         }
     }
 
-    /// Takes one away with its files. `users` says who has it, and is asked when nobody else can come to
-    /// have it any more.
+    /// Removes a volume and its data. `users` lists its users and is called under the lock, so that
+    /// none can be added.
     ///
     /// # Errors
-    /// There is none, somebody has it, or its files can't be taken away.
+    ///
+    /// Returns an error if the volume does not exist, is in use, or cannot be deleted.
     pub(crate) fn remove(
         &self,
         name: &str,
         users: impl FnOnce() -> Result<Vec<String>, VolumeError>,
     ) -> Result<(), VolumeError> {
-        // Others may still be there, of which something could not be taken away.
+        // Skip names left by earlier removals that failed.
         let gone = loop {
             let number = self.gone.fetch_add(1, Ordering::Relaxed);
             let gone = self.dir.join(format!("{GONE}{number}"));
@@ -358,7 +367,7 @@ impl Volumes {
                 return Err(VolumeError::InUse { name: name.to_owned(), users });
             }
             let path = self.dir.join(name);
-            // What is mounted there is not the volume's to remove.
+            // Unmount first, so that data on the mounted filesystem is not deleted.
             let freed = detach(&path.join(FILES)).and_then(|()| fs::rename(&path, &gone));
             if let Err(source) = freed {
                 return Err(VolumeError::Files { path, source });
@@ -368,23 +377,24 @@ impl Volumes {
         remove_tree(&gone).map_err(|source| VolumeError::Files { path: gone, source })
     }
 
-    /// Waits until the disk has that it is there, or that it has gone.
+    /// Syncs the creation or removal of a volume to disk.
     pub(crate) fn sync(&self, name: &str) -> Result<(), VolumeError> {
         sync_entry(&self.folder(name)).map_err(self.failed(name))
     }
 
-    /// Its folder, where the agent has what it knows of it, beside its files; no container sees it.
+    /// Returns the directory with a volume's metadata and data subdirectory. Containers cannot see
+    /// it.
     pub(crate) fn folder(&self, name: &str) -> PathBuf {
         self.dir.join(name)
     }
 
-    /// Where its files are, or would be.
+    /// Returns the path of a volume's data, whether or not it exists.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.join(name).join(FILES)
     }
 }
 
-/// The names of those that are no container's own.
+/// Lists the named volumes in `dir`.
 fn list(dir: &Path) -> io::Result<BTreeSet<String>> {
     let mut names = entries(dir)?;
     names.retain(|name| !is_hidden(name) && !is_anonymous(name));
@@ -396,12 +406,12 @@ fn entries(dir: &Path) -> io::Result<BTreeSet<String>> {
     names.filter_map(Result::transpose).collect()
 }
 
-/// It lies among the volumes and is none.
+/// Returns whether a directory entry is internal bookkeeping rather than a volume.
 fn is_hidden(entry: &str) -> bool {
     entry.starts_with('.')
 }
 
-/// Docker's rule.
+/// Returns whether `name` is a valid volume name by Docker's rules.
 fn is_name(name: &str) -> bool {
     let is_word = |byte: u8| byte.is_ascii_alphanumeric();
     name.bytes().next().is_some_and(is_word)
@@ -421,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_watches_hears_of_named_volumes_and_of_no_others() {
+    fn notifies_only_about_named_volumes() {
         let dir = tempfile::tempdir().unwrap();
         let open = || Volumes::open(dir.path().join("volumes")).unwrap();
         let volumes = open();
@@ -429,17 +439,17 @@ mod tests {
         assert!(names.borrow_and_update().is_empty());
         let task = shoal_proto::TaskId::from_bits(7).to_string();
         ensure(&volumes, &Volumes::anonymous(&task, "/data")).unwrap();
-        assert!(!names.has_changed().unwrap(), "a task's own");
+        assert!(!names.has_changed().unwrap(), "anonymous volumes are not reported");
         ensure(&volumes, "web-2").unwrap();
         assert!(ensure(&volumes, "../data").is_err());
         ensure(&volumes, "data").unwrap();
         assert!(names.has_changed().unwrap());
         assert_eq!(shown(&names.borrow_and_update()), ["data", "web-2"]);
         ensure(&volumes, "data").unwrap();
-        assert!(!names.has_changed().unwrap(), "known before");
+        assert!(!names.has_changed().unwrap(), "the volume already existed");
         volumes.leave(&task, true).unwrap();
 
-        // An agent that starts anew, and one whose volume was taken away by hand.
+        // Restart the agent, then delete a volume manually.
         let anew = open();
         assert_eq!(shown(&anew.names().borrow()), ["data", "web-2"]);
         fs::remove_dir_all(dir.path().join("volumes/data")).unwrap();
@@ -447,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn one_is_made_with_labels_and_goes_when_nobody_has_it() {
+    fn creates_with_labels_and_removes_when_unused() {
         let dir = tempfile::tempdir().unwrap();
         let open = || Volumes::open(dir.path().join("volumes")).unwrap();
         let volumes = open();
@@ -455,7 +465,7 @@ mod tests {
         let none = BTreeMap::new();
         assert_eq!(volumes.create("data", &labels, &none).unwrap().labels, labels);
         fs::write(volumes.path("data").join("file"), "kept").unwrap();
-        // Made again it stays what it is, with all that is in it.
+        // Creating it again keeps its labels and data.
         assert_eq!(volumes.create("data", &none, &none).unwrap().labels, labels);
         assert!(volumes.path("data").join("file").exists());
         let task = shoal_proto::TaskId::from_bits(7).to_string();
@@ -470,7 +480,7 @@ mod tests {
         assert_eq!(all, [(anonymous.as_str(), true), ("data", false)]);
 
         let used = volumes.remove("data", || Ok(vec!["web".to_owned(), "app_db.1".to_owned()]));
-        let words = "volume data is in use by web, app_db.1; remove what uses it first";
+        let words = "volume data is in use by web, app_db.1; remove those containers first";
         assert_eq!(used.unwrap_err().to_string(), words);
         let names = volumes.names();
         volumes.remove("data", || Ok(Vec::new())).unwrap();
@@ -479,14 +489,14 @@ mod tests {
             let missing = volumes.remove(missing, || Ok(Vec::new()));
             assert!(matches!(missing, Err(VolumeError::Missing(_))), "{missing:?}");
         }
-        // Nobody's, of which something could not be taken away.
+        // Leftovers of failed removals.
         let left = [0, 1, 2, 3, 4, 5].map(|n| dir.path().join(format!("volumes/.gone-{n}")));
         left.iter().for_each(|left| fs::create_dir_all(left.join("files")).unwrap());
         volumes.remove(&anonymous, || Ok(Vec::new())).unwrap();
         left.iter().for_each(|left| fs::remove_dir_all(left).unwrap());
         assert_eq!(fs::read_dir(dir.path().join("volumes")).unwrap().count(), 0);
 
-        // One that a crash has left half way is nobody's.
+        // A removal interrupted by a crash is finished at startup.
         fs::create_dir_all(dir.path().join("volumes/.gone-0/_data")).unwrap();
         assert!(open().all().unwrap().is_empty());
         assert_eq!(fs::read_dir(dir.path().join("volumes")).unwrap().count(), 0);

@@ -10,14 +10,15 @@ use std::sync::{Mutex, PoisonError};
 use shoal_files::atomic;
 use shoal_files::writable_dirs::{MOST_BYTES, Written};
 
-/// Paths from which on those are dropped that are not there. Until then a disk that is not mounted loses none.
+/// Number of entries at which missing paths are pruned. Below it, entries on unmounted disks are
+/// kept.
 const MANY: usize = 10_000;
 
 #[derive(Debug)]
 pub(crate) struct WrittenFolders {
     file: PathBuf,
     copy: PathBuf,
-    /// That of the socket.
+    /// GID of the agent's socket, which may read the copy.
     group: u32,
     known: Mutex<Known>,
 }
@@ -25,15 +26,17 @@ pub(crate) struct WrittenFolders {
 #[derive(Debug)]
 struct Known {
     written: Written,
-    /// How many there may be before it is looked which are left.
+    /// Entry count that triggers the next pruning.
     most: usize,
 }
 
 impl WrittenFolders {
-    /// `own`: the agent's folders, in which the files of containers and images are.
+    /// Loads the list and publishes its copy. `own` lists the agent's directories that hold
+    /// container and image files.
     ///
     /// # Errors
-    /// The file can't be read, or the copy not be made.
+    ///
+    /// Returns an error if the list cannot be read or the copy cannot be written.
     pub(crate) fn open(
         file: PathBuf,
         copy: PathBuf,
@@ -41,7 +44,7 @@ impl WrittenFolders {
         own: impl IntoIterator<Item = PathBuf>,
     ) -> io::Result<Self> {
         let mut written = Written::read(&file)?;
-        // One may be yet to be made.
+        // The directory may not exist yet.
         let by_parent =
             |folder: &Path| Some(folder.parent()?.canonicalize().ok()?.join(folder.file_name()?));
         let real = |folder: PathBuf| folder.canonicalize().ok().or_else(|| by_parent(&folder));
@@ -51,10 +54,11 @@ impl WrittenFolders {
         Ok(Self { file, copy, group, known: Mutex::new(known) })
     }
 
-    /// Before a container gets them. Waits for the disk where one is new.
+    /// Adds entries durably. Must be called before a container gets access to them.
     ///
     /// # Errors
-    /// There is no room.
+    ///
+    /// Returns an error if the list cannot be written or is too large.
     pub(crate) fn add(&self, wanted: &Written) -> io::Result<()> {
         if wanted.count() == 0 {
             return Ok(());
@@ -73,17 +77,17 @@ impl WrittenFolders {
         Ok(())
     }
 
-    /// Where others read it.
+    /// Returns the path of the client-readable copy.
     pub(crate) fn copy(&self) -> &Path {
         &self.copy
     }
 
-    /// As it is now.
+    /// Returns a snapshot of the list.
     pub(crate) fn all(&self) -> Written {
         self.ask(Written::clone)
     }
 
-    /// What a question to it gives, without a copy of it.
+    /// Runs a query on the list without cloning it.
     pub(crate) fn ask<T>(&self, question: impl FnOnce(&Written) -> T) -> T {
         question(&self.known.lock().unwrap_or_else(PoisonError::into_inner).written)
     }
@@ -132,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn folders_outlive_a_reboot_and_of_many_those_go_that_are_not_there() {
+    fn persists_entries_and_prunes_missing_paths() {
         let dir = tempfile::tempdir().unwrap();
         let (copy, group) = (dir.path().join("copy"), dir.path().metadata().unwrap().gid());
         let open =

@@ -1,4 +1,4 @@
-//! Builds, for whoever has the socket.
+//! The image build API.
 
 mod excerpt;
 
@@ -33,11 +33,11 @@ use super::{OpError, OpStream};
 use crate::engine::build::Commands;
 use crate::engine::node::Node;
 
-/// Messages that wait for the client; a build waits for it.
+/// Number of progress messages buffered before the build waits for the client.
 const BACKLOG: usize = 64;
-/// Pieces of an archive that wait to be unpacked.
+/// Number of archive chunks buffered for unpacking.
 const PIECES: usize = 8;
-/// What was used since then is spared unless all is to go.
+/// Cache entries used within this period are pruned only with `all`.
 const LATELY: Duration = Duration::from_secs(24 * 3600);
 
 /// Operations on this node's builds and build cache.
@@ -49,13 +49,13 @@ pub(crate) struct BuildOps {
 }
 
 impl BuildOps {
-    /// All builds end with `stop`.
+    /// Creates the service. Canceling `stop` aborts all builds.
     pub(crate) fn new(node: Node, commands: Commands, stop: CancellationToken) -> Self {
         Self { node, commands, stop }
     }
 }
 
-/// The writing ends of what is still to come, by the contexts' names.
+/// Senders for the file lists and archives that the client has yet to upload, by context name.
 #[derive(Default)]
 struct Coming {
     lists: BTreeMap<String, mpsc::Sender<Vec<ListedFile>>>,
@@ -70,7 +70,7 @@ impl Coming {
     }
 }
 
-/// A context as whoever reads it needs it. `peer`: the caller's process.
+/// Converts a build context from the request. `peer` is the PID of the client.
 fn context(
     name: &str,
     context: BuildContext,
@@ -95,11 +95,11 @@ fn context(
         }
         Some(Source::Url(url)) => Context::Url(url),
         Some(Source::Image(image)) => Context::Image(image),
-        None => return Err(OpError::Invalid(format!("the context {name:?} is nowhere"))),
+        None => return Err(OpError::Invalid(format!("build context {name:?} has no source"))),
     })
 }
 
-/// Passes on the lists and archives that come, each to its own reader.
+/// Routes uploaded file lists and archive chunks to their readers.
 async fn receive(mut parts: OpStream<BuildRequest>, coming: Coming) {
     let Coming { mut lists, mut archives } = coming;
     while !archives.is_empty() {
@@ -113,13 +113,13 @@ async fn receive(mut parts: OpStream<BuildRequest>, coming: Coming) {
                 }
                 continue;
             }
-            // Without its end, an archive is none.
+            // Unfinished archives are reported as truncated below.
             _ => break,
         };
         if part.data.is_empty() {
             archives.remove(&part.context);
         } else if let Some(reader) = archives.get(&part.context) {
-            // One that nobody reads on has told why.
+            // A reader that stopped has already reported its error.
             let _ = reader.send(Ok(part.data)).await;
         }
     }
@@ -143,7 +143,7 @@ fn request(
     }
     let mut ssh = BTreeMap::new();
     for agent in std::mem::take(&mut spec.ssh) {
-        // As its caller sees it.
+        // Resolve the path in the client's mount namespace.
         let root = peer.map_or_else(|| "/".to_owned(), |peer| format!("/proc/{peer}/root"));
         let path = Path::new(&root).join(agent.socket.trim_start_matches('/'));
         ssh.insert(agent.id, HostSocket { path, identity: (agent.device, agent.inode) });
@@ -162,7 +162,7 @@ impl BuildOps {
         let mut parts = request;
         let first = parts.next().await.transpose()?.and_then(|first| first.request);
         let Some(Part::Spec(spec)) = first else {
-            return Err(OpError::Invalid("a build begins with what to build".to_owned()));
+            return Err(OpError::Invalid("the first build message must be the build spec".to_owned()));
         };
         let (name, dockerfile) = (spec.dockerfile_name.clone(), spec.dockerfile.clone());
         let (request, coming) = self::request(&self.node, spec, process)?;
@@ -184,7 +184,7 @@ impl BuildOps {
             };
             let built = tokio::select! {
                 (built, ()) = async { tokio::join!(work, tell) } => built,
-                // The client went away, and so does all that was begun for it.
+                // The client disconnected, so cancel the build.
                 () = sender.closed() => return,
                 () = stop.cancelled() => Err(BuildError::Stopped),
             };
@@ -193,7 +193,7 @@ impl BuildOps {
                 None => error,
             });
             let last = built.map(|done| BuildProgress { progress: Some(Progress::Done(done)) });
-            // Gone meanwhile: nobody to tell.
+            // The client may have disconnected.
             let _ = sender.send(last.map_err(OpError::from)).await;
         });
         Ok(Box::pin(ReceiverStream::new(stream)))

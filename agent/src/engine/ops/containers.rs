@@ -1,5 +1,5 @@
-//! The node's containers: single ones, and those of the cluster's tasks as far as looking and
-//! reaching into them goes.
+//! The container API. Manages standalone containers, and provides inspection and access to task
+//! containers.
 
 mod commit;
 mod execs;
@@ -48,25 +48,25 @@ impl ContainerOps {
         Ok(self.singles.target(name)?)
     }
 
-    /// One that is the node's own to start and stop.
+    /// Looks up a standalone container. Fails for task containers, which the cluster manages.
     fn single(&self, name: &str) -> Result<Arc<Single>, OpError> {
         match self.target(name)? {
             Target::Single(single) => Ok(single),
             Target::Task(task) => Err(OpError::Conflict(format!(
-                "{0}.{1} is a container of service {0}, which the cluster keeps as its service \
-                 wants it; use \"ctl restart {0}.{1}\", \"ctl service scale {0}=N\" or \"ctl service rm {0}\"",
+                "{0}.{1} is a container of service {0}, which is managed by the cluster; use \
+                 \"ctl restart {0}.{1}\", \"ctl service scale {0}=N\" or \"ctl service rm {0}\"",
                 task.service_name, task.slot
             ))),
         }
     }
 
-    /// The answer to whoever has done something to a container, once a power cut would not undo that.
+    /// Persists the container's state durably and returns the response.
     async fn changed(&self, single: &Arc<Single>) -> Result<ContainerResponse, OpError> {
         let warnings = self.singles.keep_for_good(single).await.into_iter().collect();
         Ok(ContainerResponse { id: single.id.clone(), warnings })
     }
 
-    /// Ends a task's container; says what comes of it.
+    /// Stops or restarts a task's container. Warns if the service will replace a stopped task.
     async fn end(
         &self,
         task: &Task,
@@ -80,8 +80,8 @@ impl ContainerOps {
         if !again && policy.condition() != RestartCondition::None {
             let service = &task.service_name;
             warnings.push(format!(
-                "{service}.{} has ended, and its service starts another; \"ctl service scale {service}=0\" \
-                 keeps it stopped",
+                "{service}.{} was stopped, but its service will start a replacement; \"ctl \
+                 service scale {service}=0\" keeps it stopped",
                 task.slot
             ));
         }
@@ -256,7 +256,7 @@ impl ContainerOps {
         };
         let before = single.state().finished_at;
         let ended = single.until(|state| {
-            // Of this run, though its policy may bring it back: as in Docker.
+            // As in Docker, return when this run exits, even if the restart policy restarts it.
             let has_ended = state.finished_at.is_some() && state.finished_at != before;
             has_ended || self.singles.is_gone(&single) || !(request.next || single.is_up())
         });
@@ -335,7 +335,7 @@ impl ContainerOps {
     ) -> Result<v1::TopContainerResponse, OpError> {
         let target = self.target(&request.container)?;
         let (runtime, id) = (self.node().runtime.clone(), target.id().to_owned());
-        // There may be many.
+        // Listing many processes can block.
         let look = move || top::processes(&runtime.processes(&id));
         let processes = tokio::task::spawn_blocking(look).await?;
         if processes.is_empty() {
@@ -376,7 +376,7 @@ impl ContainerOps {
     ) -> Result<v1::CommitContainerResponse, OpError> {
         let target = self.target(&request.container)?;
         let id = match &target {
-            // Neither started, stopped nor removed meanwhile.
+            // Prevent a concurrent start, stop or removal.
             Target::Single(single) => {
                 let _busy = single.between_starts().await;
                 commit::commit(self.node(), &target, request, &caller).await?
@@ -420,7 +420,7 @@ fn signal_of(text: &str) -> Result<Option<i32>, OpError> {
         return Ok(None);
     }
     let number = signal::parse(text);
-    number.map(Some).ok_or_else(|| OpError::Invalid(format!("{text:?} is no signal")))
+    number.map(Some).ok_or_else(|| OpError::Invalid(format!("invalid signal {text:?}")))
 }
 
 /// Returns whether the container has exited or was never started.

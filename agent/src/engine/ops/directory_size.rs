@@ -1,14 +1,16 @@
-//! How much files take.
+//! Disk usage of directory trees.
 
 use std::path::Path;
 
 use rustix::fs::FileType;
 use shoal_files::{Folder, Links, Walk, kind};
 
-/// Of the regular files below a folder, as long as `is_wanted`; what has several names counts once. How many there
-/// are, how deep and under which names is a container's to choose, and does not decide how much memory it takes:
-/// of very many with several names some count more than once, and what lies deeper than a path can say does not, nor
-/// does what goes meanwhile.
+/// Returns the total size of the regular files under a directory, counting hard links once. Stops
+/// early when `is_wanted` returns false.
+///
+/// Memory use is bounded because a container controls the tree. As a result, hard links may be
+/// counted twice if there are very many. Files beyond the maximum path length and concurrently
+/// deleted files are skipped.
 pub(super) fn bytes(folder: &Path, is_wanted: impl Fn() -> bool) -> u64 {
     let Ok(folder) = Folder::at(folder) else { return 0 };
     let (mut walk, mut links, mut bytes) = (Walk::new(&folder), Links::new(), 0);
@@ -16,7 +18,7 @@ pub(super) fn bytes(folder: &Path, is_wanted: impl Fn() -> bool) -> u64 {
         let entry = match walk.next() {
             Ok(Some(entry)) => entry,
             Ok(None) => break,
-            // It goes on behind that.
+            // Skip entries that cannot be read.
             Err(_) => continue,
         };
         let found = &entry.found;
@@ -45,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn files_count_once_and_links_not_at_all() {
+    fn counts_hard_links_once_and_ignores_symlinks() {
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
         fs::create_dir(at("a")).unwrap();

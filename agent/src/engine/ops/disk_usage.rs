@@ -97,7 +97,7 @@ async fn image_usage(
     Ok((usage, total))
 }
 
-/// Layers as they are on the disk, and the ids of the images that have them, by their digests.
+/// Maps each layer's diff ID to the layer and the IDs of the images that use it.
 #[derive(Default)]
 struct Layers(BTreeMap<String, (ImageLayer, BTreeSet<String>)>);
 
@@ -114,12 +114,13 @@ impl Layers {
         self.0.values().filter(move |(_, images)| is_so(images)).map(|(layer, _)| layer)
     }
 
-    /// Bytes that the disk has of them, with their archives.
+    /// Returns the disk usage in bytes, including archives, of the layers whose image set satisfies
+    /// `is_so`.
     fn on_disk(&self, is_so: impl Fn(&BTreeSet<String>) -> bool) -> u64 {
         self.with(is_so).map(|layer| layer.disk_bytes).sum()
     }
 
-    /// Bytes that the files of those layers hold whose images are so.
+    /// Returns the total file size in bytes of the layers whose image set satisfies `is_so`.
     fn size(&self, is_so: impl Fn(&BTreeSet<String>) -> bool) -> u64 {
         self.with(is_so).map(|layer| layer.size).sum()
     }
@@ -130,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_layer_that_images_share_counts_once() {
+    fn shared_layer_counts_once() {
         let mut layers = Layers::default();
         let add = |layers: &mut Layers, image: &str, own: &[(&str, u64)]| {
             layers.add(

@@ -38,17 +38,16 @@ pub(crate) enum OpError {
     TaskNotRunning(String),
     #[error("the container is paused; unpause it first")]
     Paused,
-    #[error("the container's files are gone")]
+    #[error("the container's filesystem no longer exists")]
     RootfsGone,
-    #[error("the container was removed meanwhile: files may be missing")]
+    #[error("the container was removed during the operation: files may be missing")]
     RemovedDuringRead,
-    #[error("the log can't be read: {error}")]
+    #[error("cannot read the log: {error}")]
     LogRead { error: io::Error },
     #[error("the log's last lines were lost: no space on the disk")]
     LogTruncated,
     #[error(
-        "the connection to the container ended: it was killed with its shim, or \
-         you read too slowly"
+        "lost the connection to the container: its shim was killed, or the client read too slowly"
     )]
     ConsoleLost,
     /// The transport failed to deliver the client's request stream.

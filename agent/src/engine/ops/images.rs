@@ -1,4 +1,4 @@
-//! The node's images.
+//! The image API.
 
 mod archive_input;
 mod manage;
@@ -26,7 +26,7 @@ use crate::engine::node::{Node, registry_auth};
 use crate::engine::standalone::{History, Singles};
 use archive_input::Given;
 
-/// Progress messages that wait for the client; further ones of the same kind are dropped.
+/// Number of progress messages buffered for the client. Further updates are dropped.
 const BACKLOG: usize = 64;
 
 /// Operations on this node's images.
@@ -44,7 +44,7 @@ impl ImageOps {
     }
 }
 
-/// That one goes or loses a name is told by the managers, with the reason.
+/// Records an image event. Delete and untag events are recorded by the managers, with their reason.
 fn note(history: &History, action: &str, id: &str, name: &str) {
     history.add("image", action, (id, name), []);
 }
@@ -144,12 +144,12 @@ impl ImageOps {
         tokio::spawn(async move {
             let tell = sender.clone();
             let pull = images.pull(&reference, &platform, &logins, |event| {
-                // A client that reads slowly sees fewer steps.
+                // Drop updates if the client reads slowly.
                 let _ = tell.try_send(Ok(progress(event)));
             });
             let result = tokio::select! {
                 result = pull => result,
-                // The client went away: so does the work, unless others wait for it too.
+                // The client disconnected. Cancel the pull unless other callers share it.
                 () = sender.closed() => return,
             };
             let last = match result {
@@ -159,7 +159,7 @@ impl ImageOps {
                 }
                 Err(error) => Err(error.into()),
             };
-            // Gone meanwhile: nobody to tell.
+            // The client may have disconnected.
             let _ = sender.send(last).await;
         });
         Ok(Box::pin(ReceiverStream::new(stream)))
@@ -187,7 +187,7 @@ impl ImageOps {
                 () = sender.closed() => return,
             };
             let last = result.map(|digest| pushed(Progress::Done(digest.to_string())));
-            // Gone meanwhile: nobody to tell.
+            // The client may have disconnected.
             let _ = sender.send(last.map_err(OpError::from)).await;
         });
         Ok(Box::pin(ReceiverStream::new(stream)))
@@ -203,7 +203,7 @@ impl ImageOps {
         let mut parts = request;
         let first = parts.next().await.transpose()?.and_then(|first| first.part);
         let Some(Part::Header(header)) = first else {
-            return Err(OpError::Invalid("an import begins with its header".to_owned()));
+            return Err(OpError::Invalid("the first import message must be a header".to_owned()));
         };
         let reference = match header.reference.as_str() {
             "" => None,
@@ -224,12 +224,12 @@ impl ImageOps {
         }
         let parts = parts.map(|part| match part?.part {
             Some(Part::Archive(part)) => Ok(part),
-            _ => Err(OpError::Invalid("an import has one header, and then its archive".to_owned())),
+            _ => Err(OpError::Invalid("invalid import stream: expected archive data after the header".to_owned())),
         });
         let archive = Given::new(caller.clone(), process, parts).await?;
         let image = tokio::select! {
             image = self.images.import(archive, options) => image?,
-            () = caller.gone() => return Err(OpError::Cancelled("nobody waits for the image any more".to_owned())),
+            () = caller.gone() => return Err(OpError::Cancelled("import canceled: the client disconnected".to_owned())),
         };
         let name = image.tags.first().map_or("", |name| name);
         note(self.singles.history(), "import", image.id.as_str(), name);
@@ -243,7 +243,7 @@ impl ImageOps {
         let labels = request.labels;
         let images = match labels.is_empty() {
             true => self.images.list().await,
-            // Their configurations have to be read for it.
+            // Filtering by label requires reading each image's configuration.
             false => self.images.labelled(labels).await,
         };
         let images = images?;

@@ -1,4 +1,4 @@
-//! The node's volumes, and who has them.
+//! The volume API, including which containers use each volume.
 
 mod prune;
 
@@ -26,7 +26,7 @@ impl VolumeOps {
         Self { singles }
     }
 
-    /// Runs what reads and changes folders.
+    /// Runs a filesystem operation on a blocking thread.
     async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Singles) -> Result<T, VolumeError> + Send + 'static,
@@ -126,10 +126,10 @@ fn wire(node: &Node, mut volume: Volume, users: &[User]) -> v1::Volume {
     }
 }
 
-/// A container, or a task that is not over.
+/// A container or task that references volumes.
 struct User {
     name: String,
-    /// Those that it names, and those without a name that it has.
+    /// Names of its named and anonymous volumes.
     volumes: BTreeSet<String>,
 }
 
@@ -147,7 +147,7 @@ fn users_of(volume: &str, users: &[User]) -> Vec<String> {
     names.into_iter().cloned().collect()
 }
 
-/// All that are on the node.
+/// Returns all containers and tasks on the node that may reference volumes.
 fn users(singles: &Singles) -> Result<Vec<User>, VolumeError> {
     let node = singles.node();
     let mut owned = node.volumes.by_user()?;
@@ -163,13 +163,13 @@ fn users(singles: &Singles) -> Result<Vec<User>, VolumeError> {
         let is_over =
             node.statuses.status(&task.id).is_some_and(|status| status.state().is_terminal());
         if is_over && !node.images.has_snapshot(&task.id) {
-            // An update or a rollback goes on with those without a name, whatever has become of the layer.
+            // An update or rollback reuses anonymous volumes even if the writable layer is gone.
             if !task.spent {
                 users.push(User::new(name, own(&task.id), &ContainerSpec::default()));
             }
             continue;
         }
-        // With a placeholder that means nothing it gets no container.
+        // A task with an invalid template never gets a container.
         let _ = task::fill_in(node, &mut task);
         let spec = task.spec.unwrap_or_default().container.unwrap_or_default();
         users.push(User::new(name, own(&task.id), &spec));
@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_volume_is_used_by_who_names_it_or_had_it_made() {
+    fn finds_users_of_named_and_anonymous_volumes() {
         let mount = |kind: MountType, source: &str| {
             let mut mount = Mount { source: source.to_owned(), ..Mount::default() };
             mount.set_type(kind);

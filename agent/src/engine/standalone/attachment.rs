@@ -1,5 +1,6 @@
-//! A single container's places on networks: the node's own, which gives addresses here while it runs,
-//! and those of the cluster, whose managers give one for as long as the container is there.
+//! Network attachments of standalone containers. Addresses on the node-local network are allocated
+//! locally for each run. Addresses on cluster networks are allocated by the managers for the
+//! container's lifetime.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -18,12 +19,13 @@ use super::{Single, SingleError, Singles, lock};
 use crate::engine::node::LeaderError;
 use crate::engine::{container, task};
 
-/// From when the managers have given an address until they have told this node of the network.
+/// How long to wait for a network's configuration after the managers have allocated an address on
+/// it.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// The names of the node's own network.
+/// Names of the node-local network.
 const OWN: [&str; 2] = ["bridge", "default"];
 
-/// A place as the container has it while it runs.
+/// A resolved network attachment of a running container.
 #[derive(Debug, Clone)]
 pub(crate) struct Attached {
     pub(crate) network: net::Network,
@@ -41,7 +43,7 @@ fn mode(config: &ContainerConfig) -> &str {
     config.spec.as_ref().map_or("", |spec| &spec.network_mode)
 }
 
-/// The networks that it is on.
+/// Returns the networks that a container is configured to join.
 pub(crate) fn networks(config: &ContainerConfig) -> Vec<ContainerNetwork> {
     match mode(config) {
         "" | "private" if !config.networks.is_empty() => config.networks.clone(),
@@ -56,7 +58,7 @@ pub(super) fn of_cluster(config: &ContainerConfig) -> Vec<ContainerNetwork> {
     networks(config).into_iter().filter(|network| !is_own(network)).collect()
 }
 
-/// None where it is made of the address.
+/// Parses an optional MAC address. `None` derives it from the IP address.
 fn mac(text: &str) -> Result<Option<[u8; 6]>, SingleError> {
     match text {
         "" => Ok(None),
@@ -66,7 +68,7 @@ fn mac(text: &str) -> Result<Option<[u8; 6]>, SingleError> {
     }
 }
 
-/// What can be said of them without the managers.
+/// Validates the network settings that can be checked without the managers.
 pub(super) fn check(config: &ContainerConfig) -> Result<(), SingleError> {
     let all = networks(config);
     let mut names = BTreeSet::new();
@@ -79,25 +81,25 @@ pub(super) fn check(config: &ContainerConfig) -> Result<(), SingleError> {
         if !one.address.is_empty() && one.address.parse::<Ipv4Addr>().is_err() {
             let (address, network) = (&one.address, &one.network);
             return Err(SingleError::Invalid(format!(
-                "{address:?} is no IPv4 address (network {network})"
+                "invalid IPv4 address {address:?} (network {network})"
             )));
         }
         if !one.address6.is_empty() {
             let (address, network) = (&one.address6, &one.network);
             if address.parse::<Ipv6Addr>().is_err() {
                 return Err(SingleError::Invalid(format!(
-                    "{address:?} is no IPv6 address (network {network})"
+                    "invalid IPv6 address {address:?} (network {network})"
                 )));
             }
             if is_own(one) {
                 return Err(SingleError::Invalid(format!(
-                    "address {address}: the node's own network has no IPv6; networks of the cluster \
-                     can have it"
+                    "address {address}: the default bridge network has no IPv6; use a cluster \
+                     network with IPv6"
                 )));
             }
         }
         if let Some(alias) = one.aliases.iter().find(|alias| !is_name(alias)) {
-            return Err(SingleError::Invalid(format!("{alias:?} can't be a name in DNS")));
+            return Err(SingleError::Invalid(format!("invalid network alias {alias:?}: expected a DNS name")));
         }
         let name = if is_own(one) { OWN[0] } else { one.network.as_str() };
         if !names.insert(name) {
@@ -106,21 +108,22 @@ pub(super) fn check(config: &ContainerConfig) -> Result<(), SingleError> {
     }
     if all.is_empty() && !config.networks.is_empty() {
         return Err(SingleError::Invalid(format!(
-            "a container with --network {} can't be on others",
+            "a container with --network {} cannot be connected to other networks",
             mode(config)
         )));
     }
     Ok(())
 }
 
-/// Labels of 63 characters at the most, 253 in all (RFC 1035, section 2.3.4), and `_`.
+/// Returns whether `text` is a valid DNS name: at most 63 characters per label and 253 in total
+/// (RFC 1035, section 2.3.4). `_` is also allowed.
 fn is_name(text: &str) -> bool {
     let good = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     let label = |label: &str| (1..=63).contains(&label.len()) && label.chars().all(good);
     text.len() <= 253 && text.split('.').all(label)
 }
 
-/// What managers are to know of a container.
+/// Builds the request that reports a container's cluster networks and names to the managers.
 pub(super) fn request(record: &ContainerRecord, running: bool) -> PlaceContainerRequest {
     let config = record.config.clone().unwrap_or_default();
     let wanted = of_cluster(&config).into_iter().map(|one| NetworkAttachmentSpec {
@@ -147,7 +150,8 @@ pub(super) fn names(id: &str, name: &str, hostname: String) -> Vec<String> {
 }
 
 impl Singles {
-    /// Has the managers give it its places; nothing when it has none in the cluster.
+    /// Asks the managers to allocate the container's cluster attachments. Does nothing if it has
+    /// none.
     pub(super) async fn place(
         &self,
         record: &ContainerRecord,
@@ -160,13 +164,14 @@ impl Singles {
             LeaderError::Invalid(message) => SingleError::Invalid(message),
             LeaderError::Conflict(message) => SingleError::Conflict(message),
             LeaderError::Failed(message) => {
-                SingleError::Failed(format!("the managers give no place on the network: {message}"))
+                SingleError::Failed(format!("cannot allocate an IP address: {message}"))
             }
         })?;
         Ok(placed.networks)
     }
 
-    /// Its places, with an address on the node's own network for this run.
+    /// Resolves the container's attachments, allocating a node-local address for this run if
+    /// needed.
     pub(super) async fn places(&self, single: &Single) -> Result<Vec<Attached>, SingleError> {
         let config = single.record().config.unwrap_or_default();
         let wanted = networks(&config);
@@ -183,7 +188,7 @@ impl Singles {
                     (self.node().fabric.network().clone(), address)
                 }
                 false => {
-                    let missing = || SingleError::Failed(format!("no place on {}", one.network));
+                    let missing = || SingleError::Failed(format!("no IP address is allocated on network {}", one.network));
                     let held = held.next().ok_or_else(missing)?;
                     let address: ipnet::Ipv4Net = held.address.parse().map_err(|_| missing())?;
                     (self.known(&held.network_id, &one.network).await?, address.addr())
@@ -196,8 +201,8 @@ impl Singles {
         Ok(places)
     }
 
-    /// The managers may have forgotten it: they were begun anew from a backup, or a network that went
-    /// with its stack is there again.
+    /// Allocates the attachments again if the managers have lost them, as after a restore or after
+    /// a network was recreated.
     async fn ensure_placed(&self, single: &Single) -> Result<(), SingleError> {
         let record = single.record();
         let known = {
@@ -213,7 +218,7 @@ impl Singles {
         Ok(())
     }
 
-    /// A network once this node has been told of it.
+    /// Waits until this node has received a network's configuration, and returns it.
     async fn known(&self, id: &str, name: &str) -> Result<net::Network, SingleError> {
         let mut cluster = self.node().cluster.subscribe();
         let known = cluster.wait_for(|cluster| cluster.networks.contains_key(id));
@@ -221,12 +226,12 @@ impl Singles {
         let found = known.and_then(|cluster| cluster.networks.get(id).cloned());
         found.ok_or_else(|| {
             SingleError::Failed(format!(
-                "the managers have not told this node of network {name} yet"
+                "timed out waiting for the configuration of network {name} from the managers"
             ))
         })
     }
 
-    /// An address of the node's own network, the one asked for or a free one.
+    /// Allocates the requested address on the node-local network, or any free one.
     fn take_address(&self, single: &Single, wanted: &str) -> Result<Ipv4Addr, SingleError> {
         // Held until the address is in the record, so that no other start takes it.
         let list = lock(&self.shared.list);
@@ -242,7 +247,8 @@ impl Singles {
                 let usable = subnet.hosts().any(|host| host == wanted);
                 if !usable || wanted == fabric.network().gateway {
                     return Err(SingleError::Invalid(format!(
-                        "address {wanted} is not one for containers of the node's own network {subnet}"
+                        "address {wanted} is not a usable container address in the default \
+                         bridge network {subnet}"
                     )));
                 }
                 if used.contains(&wanted) {
@@ -260,7 +266,7 @@ impl Singles {
             Err(_) => match own {
                 Some(own) => own,
                 None => fabric.free_address(&used).ok_or_else(|| {
-                    SingleError::Failed(format!("the node's own network {subnet} is full"))
+                    SingleError::Failed(format!("no free addresses in the default bridge network {subnet}"))
                 })?,
             },
         };
@@ -268,8 +274,8 @@ impl Singles {
         Ok(address)
     }
 
-    /// An address of the node's own network for a container that is no single one, until it is given back. It must not run
-    /// before the work has ended that makes the address known.
+    /// Leases a node-local address to a build container. The container must not start until the
+    /// returned task has applied the network state.
     pub(crate) fn lend_address(
         &self,
         container: &str,
@@ -282,7 +288,7 @@ impl Singles {
             let fabric = &self.node().fabric;
             let address = fabric.free_address(&used).ok_or_else(|| {
                 let subnet = fabric.network().subnet;
-                SingleError::Failed(format!("the node's own network {subnet} is full"))
+                SingleError::Failed(format!("no free addresses in the default bridge network {subnet}"))
             })?;
             lent.insert(container.to_owned(), address);
             address
@@ -291,7 +297,7 @@ impl Singles {
         Ok((address, tokio::spawn(async move { this.require_network().await })))
     }
 
-    /// Gives such an address back; nothing happens when the container has none.
+    /// Releases a container's leased address, if it has one.
     pub(crate) async fn return_address(&self, container: &str) {
         let returned = lock(&self.shared.lent).remove(container);
         if returned.is_some() {
@@ -299,13 +305,13 @@ impl Singles {
         }
     }
 
-    /// What its interfaces are to be.
+    /// Builds the interface requests for the given attachments.
     pub(super) async fn interfaces(
         &self,
         places: &[Attached],
     ) -> Result<Vec<net::AttachRequest>, SingleError> {
         let node = self.node();
-        // What does not fit would have to be told so by each node on its way.
+        // Use the overlay MTU, so that containers do not depend on path MTU discovery.
         let mtu = match node.address {
             Some(own) => Some(
                 node.network
@@ -330,7 +336,7 @@ impl Singles {
         Ok(places.iter().map(interface).collect())
     }
 
-    /// What of its places is in force, from its record alone.
+    /// Returns each configured network with its current attachment, based on the record.
     pub(crate) fn shown_places(
         &self,
         record: &ContainerRecord,
@@ -338,7 +344,7 @@ impl Singles {
         self.places_among(record, &self.node().cluster.borrow().networks)
     }
 
-    /// The same where the cluster has these networks, by their ids.
+    /// Returns each configured network with its attachment among the `known` cluster networks.
     pub(super) fn places_among(
         &self,
         record: &ContainerRecord,
@@ -389,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_on_the_nodes_own_network_unless_told_otherwise() {
+    fn defaults_to_bridge_network() {
         for (mode, given, expected) in [
             ("", &[][..], &["bridge"][..]),
             ("bridge", &[], &["bridge"]),
@@ -405,12 +411,12 @@ mod tests {
     }
 
     #[test]
-    fn what_can_not_be_is_refused() {
+    fn rejects_invalid_network_settings() {
         assert!(check(&on("", &["a", "bridge"])).is_ok());
         for (config, words) in [
             (on("", &["a", "a"]), "network a is given twice"),
             (on("", &["bridge", "default"]), "network bridge is given twice"),
-            (on("host", &["a"]), "--network host can't be on others"),
+            (on("host", &["a"]), "--network host cannot be connected to other networks"),
         ] {
             let said = check(&config).unwrap_err().to_string();
             assert!(said.contains(words), "{said}");
@@ -420,13 +426,13 @@ mod tests {
             change(&mut config.networks[0]);
             check(&config).unwrap_err().to_string()
         };
-        assert!(with(|one| one.address = "1.2.3".into()).contains("no IPv4 address"));
-        assert!(with(|one| one.address6 = "10.0.0.1".into()).contains("no IPv6 address"));
+        assert!(with(|one| one.address = "1.2.3".into()).contains("invalid IPv4 address"));
+        assert!(with(|one| one.address6 = "10.0.0.1".into()).contains("invalid IPv6 address"));
         let mut own = on("", &["bridge"]);
         own.networks[0].address6 = "fd00::1".to_owned();
-        assert!(check(&own).unwrap_err().to_string().contains("own network has no IPv6"));
+        assert!(check(&own).unwrap_err().to_string().contains("bridge network has no IPv6"));
         assert!(with(|one| one.mac_address = "03:00:00:00:00:01".into()).contains("02:42:0a"));
-        assert!(with(|one| one.mac_address = "02:42".into()).contains("no hardware address"));
-        assert!(with(|one| one.aliases = vec!["a b".into()]).contains("can't be a name"));
+        assert!(with(|one| one.mac_address = "02:42".into()).contains("invalid MAC address"));
+        assert!(with(|one| one.aliases = vec!["a b".into()]).contains("invalid network alias"));
     }
 }

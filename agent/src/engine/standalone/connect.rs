@@ -1,4 +1,4 @@
-//! Puts containers on networks and takes them off, also while they run.
+//! Connects standalone containers to networks and disconnects them, including while they run.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::{Single, SingleError, Singles};
 use crate::engine::container;
 
 impl Singles {
-    /// Puts it on a further network, at once when it runs.
+    /// Connects a container to another network. Takes effect immediately if it is running.
     pub(crate) async fn connect(
         &self,
         single: &Arc<Single>,
@@ -20,14 +20,14 @@ impl Singles {
         let mode = config.spec.get_or_insert_default().network_mode.clone();
         if mode == "host" || mode.starts_with("container:") {
             return Err(SingleError::Conflict(format!(
-                "container {} has --network {mode}, and can't be on others",
+                "container {} uses --network {mode} and cannot be connected to other networks",
                 single.name()
             )));
         }
         let mut all = networks(&config);
         if all.iter().any(|one| is_same(one, &wanted)) {
             return Err(SingleError::Conflict(format!(
-                "container {} is on network {} already",
+                "container {} is already connected to network {}",
                 single.name(),
                 wanted.network
             )));
@@ -42,7 +42,8 @@ impl Singles {
         self.change(single, |record| move_to(record, &after));
         let rewired = self.rewire(single, &before).await;
         if rewired.is_err() {
-            // The first error tells more. What they are not told now they hear at its next start.
+            // Report the original error. If this rollback fails, the managers are updated at the
+            // next start.
             let _ = self.leave_others(single, &before).await;
             self.change(single, |record| move_to(record, &before));
             self.apply_network().await;
@@ -50,8 +51,9 @@ impl Singles {
         rewired
     }
 
-    /// Takes it off a network, at once when it runs. Where the managers get lost meanwhile it is cut off all the same, and this
-    /// is to be asked again.
+    /// Disconnects a container from a network. Takes effect immediately if it is running. If the
+    /// managers become unreachable midway, the interface is still removed and the call must be
+    /// repeated.
     pub(crate) async fn disconnect(
         &self,
         single: &Arc<Single>,
@@ -87,20 +89,21 @@ impl Singles {
         after.networks = held.map(|(_, held)| held).collect();
         config.networks = all;
         after.config = Some(config);
-        // Nothing changes while no manager is there to hear of it.
+        // Change nothing unless a manager is reachable.
         if let Err(error @ SingleError::Failed(_)) = self.place(&record).await {
             return Err(error);
         }
         after.networks = self.leave_others(single, &after).await?;
         self.change(single, |record| move_to(record, &after));
-        // It is off the network, whatever becomes of this.
+        // The container is disconnected even if this fails.
         if let Err(error) = self.rewire(single, &record).await {
-            tracing::warn!(container.id = single.id, %error, "it may lack a way out");
+            tracing::warn!(container.id = single.id, %error, "cannot update the container's routes; it may have no default route");
         }
         Ok(())
     }
 
-    /// Gives up the places that the record lacks. The interfaces go first: another may get their addresses at once.
+    /// Releases the attachments that are not in `record`. Interfaces are removed first because
+    /// their addresses can be reassigned immediately.
     async fn leave_others(
         &self,
         single: &Single,
@@ -120,7 +123,7 @@ impl Singles {
         self.node().cluster.borrow().networks.get(network).map(|network| network.name.clone())
     }
 
-    /// Gives one that runs what its record says.
+    /// Updates a running container's interfaces to match its record.
     async fn rewire(
         &self,
         single: &Arc<Single>,
@@ -133,8 +136,9 @@ impl Singles {
         self.attach_anew(single, &in_force(self.shown_places(before)), &places).await
     }
 
-    /// Who runs on a network that goes with its stack goes on with its others: the way out, ports and names are by those
-    /// then. It is on a network of that name again from its next start. Never ends.
+    /// Moves the default route, ports and DNS of running containers to their remaining networks
+    /// when a network is removed with its stack. A container rejoins a network of the same name at
+    /// its next start. Never returns.
     pub(crate) async fn follow_networks(self) {
         let mut cluster = self.node().cluster.subscribe();
         let mut known = cluster.borrow_and_update().networks.clone();
@@ -152,7 +156,7 @@ impl Singles {
             };
             for single in self.all().into_iter().filter(|single| has_lost(&single.record())) {
                 let (singles, before, has_lost) = (self.clone(), before.clone(), has_lost.clone());
-                // Each by itself: the start of one may hang.
+                // Use one task per container, because a start may hang.
                 tokio::spawn(async move {
                     let _busy = single.between_starts().await;
                     let record = single.record();
@@ -161,14 +165,14 @@ impl Singles {
                     if has_lost(&record)
                         && let Err(error) = singles.attach_anew(&single, &had, &has).await
                     {
-                        tracing::warn!(container.id = single.id, %error, "it lacks a way out");
+                        tracing::warn!(container.id = single.id, %error, "cannot update the container's routes after a network was removed");
                     }
                 });
             }
         }
     }
 
-    /// Gives one that runs these interfaces, and the files that go with them.
+    /// Reconciles a running container's interfaces, hosts file and resolv.conf.
     async fn attach_anew(
         &self,
         single: &Arc<Single>,
@@ -205,8 +209,8 @@ fn is_same(a: &ContainerNetwork, b: &ContainerNetwork) -> bool {
     a.network == b.network || (is_own(a) && is_own(b))
 }
 
-/// Takes over where a container is from another record of it. All else may have changed since that was made: it may have
-/// ended, or been renamed.
+/// Copies only the network settings from `other`. The container may have exited or been renamed
+/// since that snapshot.
 fn move_to(record: &mut ContainerRecord, other: &ContainerRecord) {
     let wanted = other.config.clone().unwrap_or_default();
     let config = record.config.get_or_insert_default();
@@ -227,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_that_ends_while_it_is_put_on_a_network_has_ended() {
+    fn network_change_preserves_concurrent_exit() {
         let on = |networks: &[&str]| ContainerConfig {
             spec: Some(ContainerSpec::default()),
             networks: networks

@@ -1,4 +1,4 @@
-//! Makes a container: everything that can be refused is refused here, before anything starts.
+//! Creates standalone containers. All validation happens here, before anything starts.
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -24,8 +24,8 @@ impl Singles {
         let spec = config.spec.clone().unwrap_or_default();
         let image = tokio::select! {
             image = self.image(&config, &request.pull, request.platform, request.login) => image?,
-            // A pull takes its time: nobody looks for a container that comes so long after.
-            () = caller.gone() => return Err(SingleError::Failed("nobody waits any more".to_owned())),
+            // A pull can be slow, so do not create the container after the client has disconnected.
+            () = caller.gone() => return Err(SingleError::Failed("create canceled: the client disconnected".to_owned())),
         };
         check(&config)?;
         container::check(self.node(), &spec, &image.config).map_err(SingleError::Invalid)?;
@@ -36,7 +36,7 @@ impl Singles {
         attachment::check(&config)?;
         network::check_ports(&config)?;
         let bits = random_bits().map_err(|error| SingleError::Failed(error.to_string()))?;
-        // The form of tasks' ids: both name containers.
+        // Use the task ID format, since both identify containers.
         let id = TaskId::from_random(bits).to_string();
         let naming = self.shared.naming.lock().await;
         config.name = name::bare(&config.name).to_owned();
@@ -48,7 +48,8 @@ impl Singles {
                 && other.name() == config.name
             {
                 let message = format!(
-                    "the name {:?} is that of container {}; remove or rename that first",
+                    "the name {:?} is already in use by container {}; remove or rename that \
+                     container first",
                     config.name,
                     container::short(&other.id)
                 );
@@ -59,7 +60,7 @@ impl Singles {
         let image_config = image.config.to_string().unwrap_or_default();
         let image_config = match &image.health_check {
             None => image_config,
-            // Docker's addition, which the OCI's types leave out.
+            // The health check is a Docker extension that the OCI types omit.
             Some(check) => with_health_check(&image_config, check),
         };
         let mut record = ContainerRecord {
@@ -72,22 +73,22 @@ impl Singles {
             ..ContainerRecord::default()
         };
         record.networks = self.place(&record).await?;
-        // Until it is whole: an agent that begins meanwhile takes away what there is of it.
+        // Mark it for removal until creation completes, so that a restarted agent cleans it up.
         record.set_removal(Removal::WithVolumes);
         let failed = |error: shoal_image::ImageError| SingleError::Failed(error.to_string());
         let snapshot = self.node().images.prepare_snapshot(&id, &image).await.map_err(failed)?;
         if let Err(error) = self.shared.store.save(&record) {
-            // The first error tells more than one from cleaning up.
+            // Report the original error rather than a cleanup failure.
             let _ = self.node().images.remove_snapshot(&id).await;
-            return Err(SingleError::Failed(format!("can't keep the container on disk: {error}")));
+            return Err(SingleError::Failed(format!("cannot save the container's record: {error}")));
         }
         let single = Single::new(record);
-        // Whoever finds it waits until its volumes are filled, and nobody else does.
+        // Only operations on this container wait while its volumes are populated.
         let busy = single.busy.lock().await;
         lock(&self.shared.list).insert(id.clone(), single.clone());
         drop(naming);
         let made = container::make_volumes(self.node(), &id, &spec, &image.config, &snapshot).await;
-        // Mounted they are for its runs.
+        // Volumes stay mounted only while the container runs.
         let (node, holder) = (self.node().clone(), id.clone());
         let _ = tokio::task::spawn_blocking(move || node.volumes.release(&holder)).await;
         if made.is_ok() {
@@ -99,7 +100,7 @@ impl Singles {
             return Err(SingleError::Failed(error));
         }
         self.note(&single, "create", &[]);
-        // While its start gets ready: a disk takes its time.
+        // Sync in the background, so that it overlaps with start preparation.
         let (this, made) = (self.clone(), single.clone());
         tokio::spawn(async move { this.keep_for_good(&made).await });
         Ok(single)
@@ -125,7 +126,7 @@ impl Singles {
         };
         let here = here.map_err(|error| invalid(&error))?;
         let wanted = platform.as_ref().map(Platform::from);
-        // What is here for another platform is not what was asked for.
+        // Ignore a local image for another platform.
         let here = here.filter(|image| match &wanted {
             Some(wanted) => wanted.rank(&image.platform).is_some(),
             None => !container::images::is_wrong_one(name, &image.manifest_digest, &image.platform),
@@ -147,7 +148,7 @@ impl Singles {
                 pulled.map_err(|error| SingleError::Failed(error.to_string()))
             }
             (other, _) => Err(SingleError::Invalid(format!(
-                "pull policy {other:?} is unknown; there are missing, always and never"
+                "pull policy {other:?} is unknown; valid values: missing, always and never"
             ))),
         }
     }
@@ -171,8 +172,8 @@ impl Singles {
     }
 }
 
-/// Until it is dropped the managers may know of the container before its record is there; after it
-/// they forget one that has none.
+/// Guard that marks a container as being created, so that its addresses are kept although it has no
+/// record yet. Dropping it releases them if creation failed.
 struct BeingMade<'a> {
     singles: &'a Singles,
     id: &'a str,
@@ -192,12 +193,12 @@ impl Drop for BeingMade<'_> {
     }
 }
 
-/// What can't be so together.
+/// Rejects conflicting options.
 pub(super) fn check(config: &ContainerConfig) -> Result<(), SingleError> {
     let restart = config.restart.unwrap_or_default();
     if config.auto_remove && restart.condition() != ContainerRestart::No {
         return Err(SingleError::Invalid(
-            "a container that is removed when it ends (--rm) can't be restarted (--restart)"
+            "conflicting options: --rm cannot be used with --restart"
                 .to_owned(),
         ));
     }
@@ -206,7 +207,7 @@ pub(super) fn check(config: &ContainerConfig) -> Result<(), SingleError> {
         limits.nano_cpus > 0 && (limits.cpu_quota > 0 || limits.cpu_period > 0)
     }) {
         return Err(SingleError::Invalid(
-            "cpus says the same as cpu-quota with cpu-period: a container has one of the two"
+            "conflicting options: cpus cannot be used with cpu-quota or cpu-period"
                 .to_owned(),
         ));
     }

@@ -1,5 +1,5 @@
-//! What has become lately of this node's own containers, volumes and images, in Docker's words. It is in memory alone, as
-//! Docker has it: an agent that starts anew begins anew.
+//! Docker-compatible events for this node's containers, volumes and images. As in Docker, they are
+//! kept only in memory and are lost when the agent restarts.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -16,7 +16,7 @@ use tokio_stream::Stream;
 
 use super::{Single, Singles, lock};
 
-/// So many are remembered.
+/// Maximum number of events kept.
 const KEPT: usize = 10_000;
 
 type Entries = Pin<Box<dyn Stream<Item = HistoryEntry> + Send>>;
@@ -24,7 +24,7 @@ type Entries = Pin<Box<dyn Stream<Item = HistoryEntry> + Send>>;
 #[derive(Default)]
 pub(crate) struct History {
     entries: Mutex<VecDeque<Arc<HistoryEntry>>>,
-    /// The number of the last one.
+    /// Sequence number of the latest event.
     newest: watch::Sender<u64>,
 }
 
@@ -41,7 +41,8 @@ impl History {
         let attributes = attributes.into_iter();
         let attributes = attributes.map(|(name, value)| HistoryAttribute { name, value }).collect();
         let mut entries = lock(&self.entries);
-        // Grows from one agent to the next, too: who asks again names the last one that he has.
+        // Use the time so that numbers keep increasing across agent restarts, because clients
+        // resume from their last number.
         let least = entries.back().map_or(0, |last| last.number + 1);
         let number = u64::try_from(nanos).unwrap_or(u64::MAX).max(least);
         entries.push_back(Arc::new(HistoryEntry {
@@ -64,7 +65,7 @@ impl History {
         lock(&self.entries).iter().filter(|entry| entry.number > number).cloned().collect()
     }
 
-    /// Ends at the time until which it was asked for.
+    /// Streams matching events until the request's `until` time, if any.
     pub(crate) fn watch(self: Arc<Self>, request: WatchHistoryRequest) -> Entries {
         let since = request.since.as_ref().map(system_time);
         let until = request.until.as_ref().map(system_time);
@@ -106,7 +107,7 @@ impl Singles {
         &self.shared.history
     }
 
-    /// Remembers what has become of a container. As in Docker its labels are among the attributes.
+    /// Records a container event. As in Docker, its labels are included as attributes.
     pub(crate) fn note(&self, single: &Single, action: &str, more: &[(&str, String)]) {
         let spec = single.record().config.unwrap_or_default().spec.unwrap_or_default();
         let own = more.iter().map(|(name, value)| ((*name).to_owned(), value.clone()));
@@ -115,7 +116,7 @@ impl Singles {
         self.shared.history.add("container", action, (&single.id, &single.name()), attributes);
     }
 
-    /// The same of what a change of its state tells.
+    /// Records the events for a container's state change.
     pub(super) fn note_change(&self, single: &Single, before: &ContainerStateInfo) {
         for (action, more) in changes(before, &single.state()) {
             self.note(single, &action, &more);
@@ -139,7 +140,7 @@ fn changes(before: &ContainerStateInfo, after: &ContainerStateInfo) -> Vec<Chang
         (before, Running) if before != Running => vec![plain("start")],
         _ => Vec::new(),
     };
-    // An end says enough: what has ended is not healthy.
+    // An exit emits no separate health event.
     let has_ended = matches!(after.status(), Exited | Restarting);
     if before.health() != after.health() && !has_ended {
         match after.health() {
@@ -158,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_of_state_is_told_in_dockers_words() {
+    fn state_changes_emit_docker_events() {
         let state = |status: ContainerStatus| {
             let mut state = ContainerStateInfo { exit_code: 3, ..ContainerStateInfo::default() };
             state.set_status(status);
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_asks_again_gets_what_came_after_the_last() {
+    async fn resumes_after_last_event() {
         let history = Arc::new(History::default());
         let add = |name: &str| history.add("volume", "create", (name, name), []);
         add("a");
@@ -215,7 +216,7 @@ mod tests {
         add("b");
         let next = watch(true, first[0].number).await;
         assert_eq!(next.iter().map(|entry| entry.name.as_str()).collect::<Vec<_>>(), ["b"]);
-        assert!(watch(false, 0).await.is_empty(), "from now on");
+        assert!(watch(false, 0).await.is_empty(), "past events are omitted without since");
         let request = WatchHistoryRequest::default();
         let mut live = Arc::clone(&history).watch(request);
         let (came, ()) = tokio::join!(live.next(), async { add("c") });

@@ -1,23 +1,23 @@
-//! What becomes of a container when its run ends. A run goes from a start that somebody asked for,
-//! over all restarts by its policy, to the end that stays.
+//! Decides what happens when a container exits. A run lasts from an explicit start, through all
+//! policy restarts, to the final exit.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::watch;
 
-/// What is wanted of the end.
+/// The action to take when the container exits.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Ending {
-    /// Its restart policy decides.
+    /// Apply the restart policy.
     #[default]
     Policy,
-    /// Somebody wants it to be over.
+    /// Leave the container stopped, as requested.
     Stop,
-    /// Somebody wants another run, and starts it.
+    /// Do nothing, because an explicit restart starts the next run.
     Replace,
 }
 
-/// One run. Each start makes a new one, so that nothing that is said of it reaches the next.
+/// One run. Each explicit start creates a new one, so that a stop request cannot affect the next.
 #[derive(Debug, Default)]
 pub(super) struct Run {
     ending: watch::Sender<Ending>,
@@ -32,29 +32,29 @@ impl Run {
         *self.ending.borrow()
     }
 
-    /// Waits until somebody wants it to end.
+    /// Waits until a stop or restart is requested.
     pub(super) async fn unwanted(&self) {
         let mut ending = self.ending.subscribe();
-        // The sender is this run's own: it is there as long as `self` is.
+        // The sender lives as long as `self`.
         let _ = ending.wait_for(|ending| *ending != Ending::Policy).await;
     }
 }
 
-/// The order in which starts and ends of a container were asked for. Starts wait for their turn, and a kill does not: one that it has
-/// overtaken is not carried out.
+/// Sequence of a container's start and stop requests. Starts are queued while kills take effect
+/// immediately, so a kill cancels the starts requested before it.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     count: AtomicU64,
-    /// The latest that has killed it.
+    /// Sequence number of the latest kill.
     last_kill: AtomicU64,
 }
 
-/// The place of one in that order.
+/// A request's sequence number.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Request(u64);
 
 impl Requests {
-    /// For one that has just come.
+    /// Assigns a sequence number to a new request.
     pub(super) fn next(&self) -> Request {
         Request(self.count.fetch_add(1, Ordering::SeqCst) + 1)
     }

@@ -1,4 +1,4 @@
-//! What a name means on this node: a single container, or that of a service's task.
+//! Resolves a name to a standalone container or a task on this node.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use shoal_proto::v1::Task;
 use super::{Single, SingleError, Singles};
 use crate::engine::task;
 
-/// A container that somebody has named.
+/// The container that a name resolved to.
 pub(crate) enum Target {
     Single(Arc<Single>),
     Task(Box<Task>),
@@ -24,7 +24,8 @@ impl Target {
 }
 
 impl Singles {
-    /// Whole names go before beginnings of ids, and single containers before others.
+    /// Resolves a name or ID. Full names take precedence over ID prefixes, and standalone
+    /// containers over tasks.
     pub(crate) fn target(&self, text: &str) -> Result<Target, SingleError> {
         if let Some(single) = self.called(text) {
             return Ok(Target::Single(single));

@@ -1,5 +1,4 @@
-//! What the managers know of this node's single containers, kept true: names, whether they run, and
-//! that they are gone.
+//! Syncs the names, running state and removal of standalone containers to the managers.
 
 use std::time::Duration;
 
@@ -8,11 +7,11 @@ use shoal_proto::v1::{NetworkAttachment, NetworkAttachmentSpec, PlaceContainerRe
 use super::attachment::request;
 use super::{Singles, lock};
 
-/// After a word to the managers that did not reach them.
+/// Delay before retrying a failed update.
 const RETRY: Duration = Duration::from_secs(1);
 
 impl Singles {
-    /// Keeps what the managers know of this node's containers true. Never ends.
+    /// Keeps the managers' view of this node's containers up to date. Never returns.
     pub(crate) async fn keep_told(self) {
         let mut cluster = self.node().cluster.subscribe();
         loop {
@@ -27,21 +26,22 @@ impl Singles {
         }
     }
 
-    /// Whether they have heard all.
+    /// Sends all pending updates and returns whether they succeeded.
     async fn tell(&self) -> bool {
         let known = self.node().cluster.borrow().containers.clone();
         let mut all_told = true;
         for single in self.all() {
             let record = single.record();
-            // One that they don't know is told of when it starts.
+            // Containers unknown to the managers are reported when they start.
             let Some(told) = known.get(&single.id) else { continue };
             let mut wanted = request(&record, record.attached);
             if told.running == wanted.running && told.names == wanted.names {
                 continue;
             }
-            // The places are as they are: a network may have gone with its stack.
+            // Keep the current attachments, because a configured network may have been removed with
+            // its stack.
             wanted.networks = told.networks.iter().map(same_place).collect();
-            // Not while somebody else is about to.
+            // Skip containers with an operation in progress.
             let Ok(_busy) = single.busy.try_lock() else {
                 all_told = false;
                 continue;

@@ -1,4 +1,4 @@
-//! Names of containers: given, or made up of two words as Docker does.
+//! Validates container names and generates two-word names, as Docker does.
 
 const FIRST: [&str; 32] = [
     "amber", "bold", "brave", "bright", "calm", "clear", "cool", "cosy", "deep", "eager", "fair",
@@ -40,7 +40,7 @@ const SECOND: [&str; 32] = [
     "tuna",
 ];
 
-/// One that is not taken, from a number that differs from container to container.
+/// Generates an unused name from a random seed.
 pub(super) fn make_up(seed: u128, taken: impl Fn(&str) -> bool) -> String {
     let pick = |list: &[&'static str; 32], shift: u32| list[(seed >> shift) as usize % 32];
     let name = format!("{}_{}", pick(&FIRST, 0), pick(&SECOND, 5));
@@ -51,12 +51,12 @@ pub(super) fn make_up(seed: u128, taken: impl Fn(&str) -> bool) -> String {
     numbered.into_iter().find(|name| !taken(name)).unwrap_or(name)
 }
 
-/// As it is typed by who has it from `inspect`, where names begin with a slash.
+/// Strips the leading slash that `inspect` shows in names.
 pub(super) fn bare(name: &str) -> &str {
     name.strip_prefix('/').unwrap_or(name)
 }
 
-/// Docker's rule: a letter or digit, then those and `_.-`.
+/// Validates a name by Docker's rule: a letter or digit, followed by letters, digits and `_.-`.
 pub(super) fn check(name: &str) -> Result<(), String> {
     let plain = |c: char| c.is_ascii_alphanumeric();
     let good =
@@ -65,7 +65,7 @@ pub(super) fn check(name: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "{name:?} can't be a container's name: want 1 to 128 letters, digits, _, . and -, a letter \
-         or digit first"
+        "invalid container name {name:?}: expected 1 to 128 letters, digits, _, . or -, starting \
+         with a letter or digit"
     ))
 }

@@ -1,4 +1,4 @@
-//! A single container's network: on the node's own one, the host's, another container's, or none.
+//! Network modes, shared namespaces and published ports of standalone containers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
@@ -14,22 +14,22 @@ use crate::engine::container::{self, etc_files};
 use crate::engine::node::port;
 use crate::engine::node::{Local, PortError, Publisher};
 
-/// Ports that `-P` picks for one container. Images say what they like: one with tens of thousands would keep the node's
-/// other containers waiting.
+/// Maximum number of ports that `-P` publishes. An image that exposes tens of thousands would stall
+/// the node's other containers.
 const MOST_PICKED: usize = 1024;
 
-/// Whether it has an interface of its own.
+/// Returns whether the container has its own network interfaces.
 pub(super) fn is_attached(config: &ContainerConfig) -> bool {
     !attachment::networks(config).is_empty()
 }
 
-/// What is to be told where ports are asked for that nothing can be done about. As in Docker the container is made:
-/// it may be put on a network later.
+/// Returns a warning if ports cannot be published in the container's network mode. As in Docker
+/// this is not an error, because it may be connected to a network later.
 pub(crate) fn port_warning(config: &ContainerConfig) -> Option<String> {
     let mode = config.spec.as_ref().map_or("", |spec| &spec.network_mode);
     let why = match mode {
-        "host" => "what listens in the container has the node's own ports",
-        _ => "nothing reaches the container",
+        "host" => "the container binds the host's ports directly",
+        _ => "the container has no network",
     };
     let is_told = !config.ports.is_empty() && !is_attached(config);
     is_told.then(|| format!("no ports are published with --network {mode}: {why}"))
@@ -52,12 +52,12 @@ pub(super) fn check_ports(config: &ContainerConfig) -> Result<(), SingleError> {
         }
         if !spec.host_ip.is_empty() && spec.host_ip.parse::<std::net::IpAddr>().is_err() {
             let ip = &spec.host_ip;
-            return Err(SingleError::Invalid(format!("{ip:?} is no address to publish a port on")));
+            return Err(SingleError::Invalid(format!("invalid host address {ip:?} for a published port")));
         }
         if spec.proxy_protocol && spec.protocol() != PortProtocol::Tcp {
             let (target, protocol) = (spec.target_port, spec.protocol());
             return Err(SingleError::Invalid(format!(
-                "port {target}/{protocol}: proxy_protocol is for tcp alone"
+                "port {target}/{protocol}: proxy_protocol is supported only for tcp"
             )));
         }
     }
@@ -65,7 +65,7 @@ pub(super) fn check_ports(config: &ContainerConfig) -> Result<(), SingleError> {
 }
 
 impl Singles {
-    /// The namespaces that a description asks for.
+    /// Resolves the namespaces that a spec requests.
     pub(super) fn namespaces(&self, spec: &ContainerSpec) -> Result<Namespaces, SingleError> {
         let namespaces = container::namespaces(spec, |name| self.pinned(name))?;
         if let Namespace::Of(id) = &namespaces.ipc
@@ -76,15 +76,16 @@ impl Singles {
             if matches!(mode, "private" | "none") {
                 let name = other.name();
                 return Err(SingleError::Invalid(format!(
-                    "container {name} shares its IPC namespace with nobody: it was made with --ipc {mode}"
+                    "the IPC namespace of container {name} is not shareable: it was created with \
+                     --ipc {mode}"
                 )));
             }
         }
         Ok(namespaces)
     }
 
-    /// Names the containers whose namespaces it shares by their ids, as Docker does: a name may be another's later. A service's
-    /// has a new id at each restart, and is kept by the service's full name.
+    /// Replaces the names in `container:` modes with IDs, as Docker does, because names can be
+    /// reused. Tasks get a new ID on each restart, so they are pinned by their full service name.
     pub(super) fn pin_namespaces(&self, spec: &mut ContainerSpec) {
         let is_id_of = |id: &str, name: &str| {
             name.ends_with(id)
@@ -104,7 +105,8 @@ impl Singles {
         }
     }
 
-    /// The id of the container that was pinned so. Short names do not count: `db` would be any stack's.
+    /// Resolves a pinned reference to a container ID. Short service names are rejected because they
+    /// could match any stack.
     fn pinned(&self, name: &str) -> Result<String, SingleError> {
         if let Some(single) = self.called(name) {
             return Ok(single.id.clone());
@@ -118,7 +120,7 @@ impl Singles {
         Err(SingleError::Missing(name.to_owned()))
     }
 
-    /// Opens the ports that it publishes; those that are left to the node are picked.
+    /// Allocates and binds the container's published ports.
     pub(super) async fn claim_ports(&self, single: &Single) -> Result<(), SingleError> {
         let record = single.record();
         let has_run = record.state.as_ref().is_some_and(|state| state.started_at.is_some());
@@ -130,7 +132,8 @@ impl Singles {
             let exposed = exposed(&record.image_config, &config.exposed, &wanted);
             if exposed.len() > MOST_PICKED {
                 let why = format!(
-                    "it exposes {} ports, and -P publishes {MOST_PICKED} at the most: publish those that you need with -p",
+                    "the container exposes {} ports, but -P publishes at most {MOST_PICKED}: \
+                     publish the ports that you need with -p",
                     exposed.len()
                 );
                 return Err(SingleError::Invalid(why));
@@ -144,7 +147,7 @@ impl Singles {
         Ok(())
     }
 
-    /// With the name of the single container that has the port, for people.
+    /// Replaces the container ID in a port conflict with the container's name.
     fn named(&self, mut error: PortError) -> PortError {
         if let PortError::Published { publisher: Publisher::Container(id), .. } = &mut error
             && let Ok(single) = self.find(id)
@@ -154,25 +157,26 @@ impl Singles {
         error
     }
 
-    /// Puts the network of all that run in force.
+    /// Applies the network state of all standalone containers, logging any error.
     pub(super) async fn apply_network(&self) {
         if let Err(error) = self.require_network().await {
             tracing::error!("{error}");
         }
     }
 
-    /// The same for one that is to get an interface: without the rules it would reach everything.
+    /// Applies the network state. Must succeed before a container is attached, or it would not be
+    /// isolated.
     pub(super) async fn require_network(&self) -> Result<(), SingleError> {
         let report = self.node().fabric.set_local(|| self.local()).await.map_err(|error| {
-            SingleError::Failed(format!("the node's network is not as it should be: {error}"))
+            SingleError::Failed(format!("cannot configure the node's network: {error}"))
         })?;
         for error in report.ports {
-            tracing::warn!(%error, "a published port");
+            tracing::warn!(%error, "cannot open a published port");
         }
         Ok(())
     }
 
-    /// The network of all that run, and of the commands of builds.
+    /// Returns the desired network state of all running standalone and build containers.
     fn local(&self) -> Local {
         let mut local = Local::default();
         for single in self.all() {
@@ -233,8 +237,8 @@ impl Singles {
     }
 }
 
-/// Ports that the image or the container itself exposes and that are not published yet, each to be picked by the
-/// node.
+/// Returns the ports exposed by the image or the container that are not yet published, without host
+/// ports.
 fn exposed(image_config: &str, own: &[PortSpec], published: &[PortSpec]) -> Vec<PortSpec> {
     let value: serde_json::Value = serde_json::from_str(image_config).unwrap_or_default();
     let ports = value["config"]["ExposedPorts"].as_object();
@@ -257,7 +261,8 @@ fn exposed(image_config: &str, own: &[PortSpec], published: &[PortSpec]) -> Vec<
     specs.chain(own.iter().cloned()).filter(|spec| known.insert(of(spec))).collect()
 }
 
-/// The record's ports, for listings: those that are open, and while it has a network those that others there reach.
+/// Returns the ports to show in listings: the published ones and, while the container is attached,
+/// the exposed ones.
 pub(crate) fn shown_ports(record: &ContainerRecord) -> Vec<PortSpec> {
     let config = record.config.clone().unwrap_or_default();
     let mut ports = record.ports.clone();
@@ -272,7 +277,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_image_exposes_only_ports_that_there_are() {
+    fn ignores_invalid_exposed_ports() {
         let config = r#"{"config": {"ExposedPorts": {"0": {}, "80/tcp": {}, "65536/udp": {}}}}"#;
         let ports: Vec<u32> =
             exposed(config, &[], &[]).iter().map(|port| port.target_port).collect();

@@ -1,6 +1,8 @@
-//! Secrets and configs of a container that is like a service's first task. They are never on this node's disk: at each start
-//! they come from a task here that has them too, or from the manager here. No other node is asked for them: who has
-//! taken over a worker is not to get what is for services that run elsewhere.
+//! Secrets and configs for a standalone container modeled on a service's first task (`run --like`).
+//!
+//! They are never written to disk. Each start takes them from a local task or the local manager.
+//! They are never fetched from other nodes, so a compromised worker cannot obtain the secrets of
+//! services that run elsewhere.
 
 use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount;
@@ -14,11 +16,11 @@ use super::{SingleError, Singles};
 use crate::engine::container;
 use crate::engine::task::payloads;
 
-/// The first one's.
+/// Slot number of a service's first task.
 const SLOT: u64 = 1;
 
 impl Singles {
-    /// Before a container is made that could not start.
+    /// Checks at creation that all referenced secrets and configs are available.
     pub(super) fn check_payloads(&self, spec: &ContainerSpec) -> Result<(), SingleError> {
         for used in &spec.payloads {
             self.payload(used).map_err(SingleError::Conflict)?;
@@ -31,20 +33,20 @@ impl Singles {
         let found = self.node().payloads.get(id).or_else(|| self.shared.role.payload(id));
         let is_it = |payload: &Payload| {
             let kind = payload.spec.as_ref().map(|spec| spec.kind());
-            // Logins and the like are kept as secrets are, and are not for containers.
+            // Registry credentials and other payload kinds must never be exposed to containers.
             matches!(kind, Some(PayloadKind::Secret | PayloadKind::Config | PayloadKind::Files))
         };
         found.filter(is_it).ok_or_else(|| {
             format!(
-                "{} {} can't be had on this node: no task here is given this version of it, nor does a manager here \
-                 have it; make the container anew on a manager",
+                "{} {} is not available on this node: no local task or manager has this version; \
+                 recreate the container on a manager",
                 used.kind(),
                 used.name
             )
         })
     }
 
-    /// Gives a container that starts what it is to have, as [`payloads::give`].
+    /// Prepares the secrets and configs of a starting container. See [`payloads::give`].
     pub(super) async fn give(
         &self,
         record: &ContainerRecord,

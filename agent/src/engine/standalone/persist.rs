@@ -1,5 +1,5 @@
-//! Brings a container's record to the disk: before its command runs, after its end, and before anybody is answered
-//! who has changed it or waited for it (docs/decisions/0036).
+//! Syncs a container's record to disk before its command runs, after it exits, and before
+//! responding to a client that changed it or waited for it (docs/decisions/0036).
 
 use std::io;
 use std::sync::Arc;
@@ -7,19 +7,19 @@ use std::sync::Arc;
 use super::{Single, Singles, lock};
 
 impl Singles {
-    /// Returns when a power cut would change neither what it is, nor whether it is to run: at once, where that is so already.
-    /// Gives a warning for people where the disk does not take it.
+    /// Makes the container's configuration and desired state durable, unless they already are.
+    /// Returns a warning for the user if that fails.
     pub(crate) async fn keep_for_good(&self, single: &Arc<Single>) -> Option<String> {
-        // It goes with its host's end.
+        // An auto-removed container does not survive a reboot anyway.
         if lock(&single.record).config.as_ref().is_some_and(|config| config.auto_remove) {
             return None;
         }
         let (this, kept) = (self.clone(), single.clone());
         let written = tokio::task::spawn_blocking(move || this.write_for_good(&kept)).await;
         let error = written.map_err(io::Error::from).flatten().err()?;
-        tracing::warn!(container.id = single.id, %error, "its record is not on the disk");
+        tracing::warn!(container.id = single.id, %error, "cannot sync the container's record to disk");
         Some(format!(
-            "a reboot would undo what was last done to {}, until the node's disk takes it: {error}",
+            "the last change to {} is not saved to disk yet, and a reboot would undo it: {error}",
             single.name()
         ))
     }
@@ -27,7 +27,7 @@ impl Singles {
     fn write_for_good(&self, single: &Single) -> io::Result<()> {
         let (store, id) = (&self.shared.store, &single.id);
         let mut is_behind = lock(&single.is_behind);
-        // Not locked meanwhile: each change of its state would wait for the disk.
+        // Do not hold this lock during the sync, or every state change would wait for the disk.
         let is_forgotten = || *lock(&single.is_forgotten);
         let mut saved = Ok(());
         if !is_forgotten() && (*is_behind || !store.is_saved_for_good(id)) {

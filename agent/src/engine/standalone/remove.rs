@@ -8,28 +8,30 @@ use shoal_proto::v1::{ContainerRecord, PlaceContainerRequest, Removal};
 use super::exit::Ending;
 use super::{Single, SingleError, Singles, lock};
 
-/// For the managers to hear that it is gone.
+/// How long to wait for the managers to acknowledge a removal.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// So many that were removed have their exit codes remembered.
+/// Number of removed containers whose exit codes are kept.
 const REMEMBERED: usize = 1000;
 
 impl Singles {
-    /// `force`: also one that runs, which is killed. `volumes`: its anonymous volumes too.
+    /// Removes a container. `force` kills it if it is running, and `volumes` also removes its
+    /// anonymous volumes.
     pub(crate) async fn remove(
         &self,
         single: &Arc<Single>,
         force: bool,
         volumes: bool,
     ) -> Result<(), SingleError> {
-        // What somebody has said is to stay does, also where `--rm` gets to the removal before him.
+        // A request to keep the volumes wins, even if `--rm` performs the removal first.
         let mark = |record: &mut ContainerRecord| {
             let stay = !volumes || record.removal() == Removal::WithoutVolumes;
             record.set_removal(if stay { Removal::WithoutVolumes } else { Removal::WithVolumes });
         };
         if force && single.is_on_its_way() {
-            // No start follows.
+            // Prevent any further start.
             self.change(single, mark);
-            // A stop may have any time left, and a hook has no limit. Where this fails, it is waited for.
+            // Do not wait for a long grace period or a hook. If the kill fails, the lock below
+            // waits instead.
             let _ = self.kill(single, nix::libc::SIGKILL).await;
         }
         let _busy = single.busy.lock().await;
@@ -42,7 +44,8 @@ impl Singles {
                 single.name()
             )));
         }
-        // First of all, and the record goes last: an agent that begins meanwhile finds what is left to do in it.
+        // Mark the record first and delete it last, so that a restarted agent can finish the
+        // removal.
         self.change(single, mark);
         if single.is_up() {
             self.stop_now(single, Some(Duration::ZERO), None, Ending::Stop).await;
@@ -51,7 +54,7 @@ impl Singles {
         let failed = |what: &str, error: String| SingleError::Failed(format!("{what}: {error}"));
         crate::engine::container::remove_layer(node, &single.id)
             .await
-            .map_err(|error| failed("its files", error.to_string()))?;
+            .map_err(|error| failed("cannot remove the container's files", error.to_string()))?;
         let volumes = single.record().removal() == Removal::WithVolumes;
         crate::engine::task::forget_files(node, &single.id, volumes).await;
         let record = {
@@ -68,20 +71,21 @@ impl Singles {
         lock(&self.shared.list).remove(&single.id);
         self.note(single, "destroy", &[]);
         self.give_places_back(single).await;
-        // Those who wait for its removal.
+        // Wake clients that are waiting for the removal.
         single.changed.send_modify(|count| *count += 1);
-        record.map_err(|error| failed("its record", error.to_string()))
+        record.map_err(|error| failed("cannot remove the container's record", error.to_string()))
     }
 
-    /// Removes one that is to go with its end (`--rm`), unless somebody has started it again meanwhile.
+    /// Removes an exited `--rm` container, unless it has been started again.
     pub(super) async fn remove_ended(&self, single: &Arc<Single>) {
         let is_to_go = single.record().config.is_some_and(|config| config.auto_remove);
         if is_to_go && let Err(error) = self.remove(single, false, true).await {
-            tracing::warn!(container.id = single.id, %error, "can't remove it");
+            tracing::warn!(container.id = single.id, %error, "cannot remove the container");
         }
     }
 
-    /// Its addresses are free once it is gone; when no manager is in reach, some time later.
+    /// Releases a removed container's cluster addresses. If no manager is reachable, this happens
+    /// later.
     async fn give_places_back(&self, single: &Single) {
         let has_places = self.node().cluster.borrow().containers.contains_key(&single.id);
         let gone = PlaceContainerRequest {
@@ -90,14 +94,14 @@ impl Singles {
         };
         if has_places {
             let told = self.node().uplink.place(&gone);
-            // What is not told now is told later.
+            // The background sync retries on failure.
             let _ = tokio::time::timeout(PATIENCE, told).await;
         }
         self.shared.placing.notify_one();
     }
 
-    /// Waits until the end of its run is recorded and, where it is to be, it is removed: whoever
-    /// hears of the end finds things as they are to be.
+    /// Waits until the exit is recorded and, with `--rm`, the container is removed, so that clients
+    /// then see the final state.
     pub(crate) async fn until_settled(&self, single: &Arc<Single>) {
         let removed = single.record().config.is_some_and(|config| config.auto_remove);
         single
@@ -106,14 +110,14 @@ impl Singles {
         self.keep_for_good(single).await;
     }
 
-    /// How the last of that id or name has ended that was removed.
+    /// Returns the exit code of the most recently removed container with this ID or name.
     pub(crate) fn exit_code_of_removed(&self, text: &str) -> Option<i32> {
         let removed = lock(&self.shared.removed);
         let mut newest = removed.iter().rev();
         newest.find(|(id, name, _)| id == text || name == text).map(|(_, _, code)| *code)
     }
 
-    /// Whether it has been removed.
+    /// Returns whether the container has been removed.
     pub(crate) fn is_gone(&self, single: &Single) -> bool {
         !lock(&self.shared.list).contains_key(&single.id)
     }

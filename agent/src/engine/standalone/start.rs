@@ -1,4 +1,5 @@
-//! Starts a container: namespaces, address, ports, the container itself, its command.
+//! Starts a standalone container: resolves its namespaces, addresses and ports, then runs its
+//! command.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -12,8 +13,8 @@ use super::exit::{Ending, Request, Run};
 use super::{Single, SingleError, Singles, lock, now, supervisor};
 use crate::engine::container::{self, Place, StartError, Wanted};
 
-/// Why it could not be started, with Docker's exit code: 127 for a command that is not there, 126
-/// for one that can't be executed, 125 for all else.
+/// A start failure with Docker's exit code: 127 if the command was not found, 126 if it is not
+/// executable, and 125 otherwise.
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) code: i32,
@@ -45,8 +46,8 @@ impl From<StartError> for Failure {
 pub(crate) type Console = (ConsoleReader, ConsoleWriter);
 
 impl Singles {
-    /// Starts it, attached before its command runs where asked: `Some(true)` with its standard
-    /// input. Fine when it runs already, and then not attached.
+    /// Starts a container. If `attach` is set, attaches before the command runs, with stdin if it
+    /// is `true`. Does nothing if the container is already running.
     pub(crate) async fn start(
         &self,
         single: &Arc<Single>,
@@ -57,7 +58,7 @@ impl Singles {
         self.start_new(single, request, attach).await
     }
 
-    /// Ends the run that there is, and begins another.
+    /// Stops the container if it is running and starts it again.
     pub(crate) async fn restart(
         &self,
         single: &Arc<Single>,
@@ -69,7 +70,7 @@ impl Singles {
         if single.requests.is_cancelled(request) {
             return Err(killed());
         }
-        // An agent that begins meanwhile brings it up again.
+        // Record the intent, so that a restarted agent completes the restart.
         self.change(single, |record| {
             record.restarting = true;
             record.stopping = Some(super::stop::pending(grace, signal));
@@ -80,13 +81,13 @@ impl Singles {
         drop(busy);
         match started {
             Ok(_) => self.note(single, "restart", &[]),
-            // The keeper of the run before has left that to the next.
+            // The previous run's supervisor left auto-removal to the new run.
             Err(_) => self.remove_ended(single).await,
         }
         started.map(drop)
     }
 
-    /// With [`Single::busy`] held.
+    /// Starts a new run. The caller must hold [`Single::busy`].
     async fn start_new(
         &self,
         single: &Arc<Single>,
@@ -102,7 +103,7 @@ impl Singles {
         if single.is_up() {
             return Ok(None);
         }
-        // At one time: a kill comes before this, or finds the run and the start that it is to end.
+        // Update atomically, so that a kill either cancels this request or sees the new run.
         let mut was_stopped = None;
         self.change(single, |record| {
             if !single.requests.is_cancelled(request) {
@@ -115,7 +116,7 @@ impl Singles {
         let started = self.start_once(single, attach, None).await;
         if started.is_err() {
             self.change(single, |record| record.stopped_by_user |= was_stopped);
-            // The disk may have been told that it runs.
+            // The durable record may already say that the container is starting.
             self.keep_for_good(single).await;
         }
         let console = started?;
@@ -124,8 +125,8 @@ impl Singles {
         Ok(console)
     }
 
-    /// On a failure nothing of the run remains, and the state says why. `run` is given where its
-    /// policy is to try again.
+    /// Makes one start attempt. On failure, releases its resources and records the error. Pass
+    /// `run` if the restart policy may retry.
     pub(super) async fn start_once(
         &self,
         single: &Arc<Single>,
@@ -133,7 +134,7 @@ impl Singles {
         run: Option<&Run>,
     ) -> Result<Option<Console>, Failure> {
         let started = self.try_start(single, attach).await;
-        // Whatever step the kill has broken.
+        // Report the kill rather than the step that it interrupted.
         let started = started.map_err(|failure| if is_killed(single) { killed() } else { failure });
         if let Err(failure) = &started {
             self.release(single).await;
@@ -165,11 +166,11 @@ impl Singles {
         let record = single.record();
         let config = record.config.clone().unwrap_or_default();
         let image: ImageConfiguration = serde_json::from_str(&record.image_config)
-            .map_err(|error| format!("the container's image configuration: {error}"))?;
-        // What a run that a crash ended has left.
+            .map_err(|error| format!("invalid image configuration for the container: {error}"))?;
+        // Clean up after a run that a crash interrupted.
         self.release(single).await;
         let snapshot = node.images.snapshot(&single.id).await.map_err(|error| error.to_string())?;
-        let (snapshot, _) = snapshot.ok_or_else(|| "its files are gone".to_owned())?;
+        let (snapshot, _) = snapshot.ok_or_else(|| "the container's filesystem no longer exists".to_owned())?;
         let places = self.places(single).await?;
         self.claim_ports(single).await?;
         let mut spec = config.spec.clone().unwrap_or_default();
@@ -189,11 +190,12 @@ impl Singles {
         let is_attached = place.namespaces.network == Namespace::Private;
         self.change(single, |record| {
             record.attached = is_attached;
-            // From here on there may be a run that no record tells of.
+            // From here on, the container may be running before its state says so.
             record.restarting = true;
         });
         if is_attached {
-            // Before its interface is there, so that no packet of its own is ahead of the rules.
+            // Apply the firewall rules before creating the interface, so that no packet bypasses
+            // them.
             match places.is_empty() {
                 true => self.apply_network().await,
                 false => self.require_network().await?,
@@ -202,7 +204,7 @@ impl Singles {
             interfaces = self.interfaces(&places).await?;
         }
         let attached = async {
-            // A full disk must not keep out the container that comes to make room.
+            // Ignore errors, so that a container can still start on a full disk to free space.
             self.keep_for_good(single).await;
             if is_killed(single) {
                 return Err(StartError::Setup(killed().message));
@@ -221,7 +223,7 @@ impl Singles {
         Ok(started.held)
     }
 
-    /// Records a run that an agent before this one has begun, and has not come to record.
+    /// Records a run that a previous agent started but did not record.
     pub(super) async fn find_run(&self, single: &Single) {
         use ContainerStatus::{Paused, Restarting, Running};
         let record = single.record();
@@ -231,17 +233,17 @@ impl Singles {
         }
         let (pid, started_at) = match container::state(self.node(), &single.id).await {
             Ok(ContainerState::Running { pid, started_at }) => (pid, started_at),
-            // The run before may be there still.
+            // Make sure that this is not the previous run's exit.
             Ok(ContainerState::Exited(exit))
                 if state.finished_at != Some(timestamp(exit.finished_at)) =>
             {
                 (0, exit.finished_at)
             }
-            // Its policy starts it again.
+            // The restart policy will start it again.
             _ if state.status() == Restarting => {
                 return self.change(single, |record| record.restarting = false);
             }
-            // It was killed on its way up.
+            // The container was killed while starting.
             _ if record.stopped_by_user => {
                 self.release(single).await;
                 return self.change(single, |record| record.restarting = false);
@@ -251,7 +253,7 @@ impl Singles {
         self.change_with_state(single, |record| begin_run(record, pid, started_at));
     }
 
-    /// Takes apart what a run has of the host's; files and log stay.
+    /// Releases a run's host resources. The writable layer and the log are kept.
     pub(super) async fn release(&self, single: &Single) {
         let node = self.node();
         crate::engine::task::release_run(node, &single.id).await;
@@ -268,13 +270,13 @@ impl Singles {
     }
 }
 
-/// Of one that is being started: a stop waits for its turn, and a kill does not.
+/// Returns whether a starting container was killed. Only kills bypass the start lock.
 fn is_killed(single: &Single) -> bool {
     single.run().ending() == Ending::Stop
 }
 
 fn killed() -> Failure {
-    "the container was killed meanwhile, and stays stopped".to_owned().into()
+    "the container was killed meanwhile and remains stopped".to_owned().into()
 }
 
 fn begin_run(record: &mut ContainerRecord, pid: u32, started_at: SystemTime) {

@@ -1,4 +1,4 @@
-//! Stops a container, and what else is done to one that runs.
+//! Stops, kills and pauses standalone containers.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -14,17 +14,17 @@ use super::exit::{Ending, Request};
 use super::{Single, SingleError, Singles};
 use crate::engine::container;
 
-/// For the end of what was killed.
+/// How long to wait for a killed container to exit.
 const KILL_PATIENCE: Duration = Duration::from_secs(10);
 const HURRY_AGAIN: Duration = Duration::from_millis(200);
 
-/// The image's stop signal, if it names one.
+/// Returns the image's stop signal, if any.
 fn image_signal(record: &ContainerRecord) -> Option<String> {
     let value: serde_json::Value = serde_json::from_str(&record.image_config).ok()?;
     value["config"]["StopSignal"].as_str().map(str::to_owned)
 }
 
-/// A stop, as the next agent is to go on with it.
+/// Returns the record of a stop in progress, from which a restarted agent resumes it.
 pub(super) fn pending(grace: Option<Duration>, signal: Option<i32>) -> PendingStop {
     PendingStop { grace: grace.map(proto_duration), signal }
 }
@@ -34,8 +34,8 @@ fn not_running(single: &Single) -> SingleError {
 }
 
 impl Singles {
-    /// The stop signal, the grace time, then SIGKILL for everything. Waits until it has ended;
-    /// fine when it has already.
+    /// Sends the stop signal, waits for the grace period, then kills all processes. Returns once
+    /// the container has exited, or immediately if it is not running.
     pub(crate) async fn stop(
         &self,
         single: &Arc<Single>,
@@ -60,7 +60,8 @@ impl Singles {
         Ok(())
     }
 
-    /// Cuts an earlier stop or start short that takes longer than the grace time of this one. Never ends.
+    /// Once this stop's grace period has passed, kills any earlier stop or start that is blocking
+    /// it. Never returns.
     async fn hurry(
         &self,
         single: &Single,
@@ -71,15 +72,15 @@ impl Singles {
         tokio::time::sleep(grace.unwrap_or_else(|| container::longest_stop(&spec))).await;
         loop {
             if single.is_on_its_way() {
-                // Where this fails, that one is waited for.
+                // If the kill fails, keep waiting for the earlier operation.
                 let _ = self.kill_for(single, request, Signal::SIGKILL as i32).await;
             }
-            // Several may stand in line.
+            // Several operations may be queued.
             tokio::time::sleep(HURRY_AGAIN).await;
         }
     }
 
-    /// Stops all with their host: an agent that begins with it starts those that are to run then.
+    /// Stops all containers for a host shutdown. Their restart policies apply at the next boot.
     pub(crate) async fn end_all(&self) {
         let up = self.all().into_iter().filter(|single| single.is_up());
         let mut ends: JoinSet<()> = up.map(|single| self.clone().end_with_host(single)).collect();
@@ -91,14 +92,14 @@ impl Singles {
         self.stop_now(&single, None, None, Ending::Stop).await;
     }
 
-    /// How long that may take.
+    /// Returns the longest time that stopping any running container can take.
     pub(crate) fn longest_stop(&self) -> Duration {
         let up = self.all().into_iter().filter(|single| single.is_up());
         let specs = up.filter_map(|single| single.record().config?.spec);
         specs.map(|spec| container::longest_stop(&spec)).max().unwrap_or_default()
     }
 
-    /// With [`Single::busy`] held.
+    /// Stops a container. The caller must hold [`Single::busy`].
     pub(super) async fn stop_now(
         &self,
         single: &Arc<Single>,
@@ -121,7 +122,7 @@ impl Singles {
         container::stop(self.node(), &single.id, &spec.pre_stop, signal, grace, ended).await;
     }
 
-    /// Sends a signal. After SIGKILL and its stop signal no start follows that was asked for before.
+    /// Sends a signal. SIGKILL and the container's stop signal also cancel earlier start requests.
     pub(crate) async fn kill(&self, single: &Single, number: i32) -> Result<(), SingleError> {
         self.kill_for(single, single.requests.next(), number).await
     }
@@ -138,7 +139,8 @@ impl Singles {
             container::stop_signal(&spec.unwrap_or_default(), image_signal(&record).as_deref());
         let is_kill = number == Signal::SIGKILL as i32;
         let is_end = is_kill || number == own;
-        // At one time, and before the signal: its end, and its next run, may come before the answer does.
+        // Update atomically and before signaling, because the container may exit and restart before
+        // the call returns.
         let mut found = None;
         self.change(single, |record| {
             let is_between_runs = match record.state.as_ref().map(ContainerStateInfo::status) {
@@ -148,12 +150,12 @@ impl Singles {
                 _ => return,
             };
             let run = single.run();
-            // As docker kill: an end that somebody wanted.
+            // As with docker kill, this counts as a manual stop.
             if is_end || is_between_runs {
                 single.requests.cancel_before(request);
                 run.end(Ending::Stop);
                 record.stopped_by_user = true;
-                // No start follows a restart's stop by the next agent either.
+                // Also keep a restarted agent from completing a pending restart.
                 record.restarting &= is_between_runs;
             }
             if is_kill || is_between_runs {
@@ -164,7 +166,7 @@ impl Singles {
         let (run, is_between_runs) = found.ok_or_else(|| not_running(single))?;
         let is_replaced = || !Arc::ptr_eq(&run, &single.run());
         if is_between_runs {
-            // It may be on its way up.
+            // The container may be starting.
             let is_over = |_: &_| !single.may_run() || is_replaced();
             container::kill(self.node(), &single.id, || async {
                 drop(single.until(is_over).await)
@@ -174,18 +176,19 @@ impl Singles {
         }
         self.note(single, "kill", &[("signal", number.to_string())]);
         match container::send_signal(self.node(), &single.id, number).await {
-            // It has just ended by itself.
+            // The container has just exited by itself.
             Ok(()) | Err(RuntimeError::Missing(_)) => {}
             Err(error) => return Err(SingleError::Failed(error.to_string())),
         }
         if is_kill {
-            // As Docker does: whoever starts it next would find that it runs.
+            // Wait for the exit, as Docker does. A following start would otherwise find the
+            // container still running.
             let is_over = |_: &_| !single.is_up() || is_replaced();
             let killed =
                 container::killed(self.node(), || async { drop(single.until(is_over).await) });
             if tokio::time::timeout(KILL_PATIENCE, killed).await.is_err() {
                 return Err(SingleError::Failed(format!(
-                    "container {} was killed, and has not ended yet: `ctl wait` tells when it has",
+                    "container {} was killed but has not exited yet; use `ctl wait` to wait for it",
                     single.name()
                 )));
             }
@@ -213,11 +216,12 @@ impl Singles {
         if single.state().status() != from {
             return Err(refused());
         }
-        // Not as a task of its own: it would go on when its client has gone, and nobody would record that.
+        // Do not spawn a task: it would continue after cancellation without its result being
+        // recorded.
         tokio::task::block_in_place(|| self.node().runtime.pause(&single.id, paused))
             .map_err(|error| SingleError::Failed(error.to_string()))?;
         self.change_state(single, |state| {
-            // It may have ended meanwhile.
+            // The container may have exited in the meantime.
             if state.status() == from {
                 state.set_status(to);
             }

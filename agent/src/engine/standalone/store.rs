@@ -1,5 +1,5 @@
-//! Records on disk: a file each. Beside it is one as it was when somebody last changed the container, which a power
-//! cut does not touch.
+//! On-disk container records. Each container has a file with its latest state, and an fsynced copy
+//! from its last significant change that survives a power failure.
 
 use std::io;
 
@@ -14,11 +14,11 @@ pub(super) struct Store {
     made: Records,
 }
 
-/// What an agent before this one has left.
+/// The records loaded at startup.
 #[derive(Default)]
 pub(super) struct Loaded {
     pub(super) records: Vec<ContainerRecord>,
-    /// Whose records can't be read: nobody may take away what is theirs.
+    /// IDs of containers with unreadable records. Their files must not be garbage collected.
     pub(super) lost: Vec<String>,
 }
 
@@ -38,7 +38,7 @@ impl Store {
                 None => {
                     tracing::error!(
                         container.id = name,
-                        "its record can't be read; its files stay"
+                        "cannot read the container's record; keeping its files"
                     );
                     loaded.lost.push(name);
                 }
@@ -47,7 +47,8 @@ impl Store {
         Ok(loaded)
     }
 
-    /// After a boot: a start by hand that the disk tells of may have been over long ago. Only a policy begins another.
+    /// Discards pending manual starts after a reboot, since they may have run to completion long
+    /// ago. Only a restart policy starts those containers again.
     pub(super) fn give_up_starts(&self) -> io::Result<()> {
         let is_by_hand = |record: &ContainerRecord| {
             let status = record.state.as_ref().map(ContainerStateInfo::status);
@@ -61,23 +62,24 @@ impl Store {
         self.newest.save(&record.id, &record.encode_to_vec())
     }
 
-    /// Whether what was saved last differs in nothing that matters from what a power cut leaves.
+    /// Returns whether the durable copy matches the latest record in all significant fields.
     pub(super) fn is_saved_for_good(&self, id: &str) -> bool {
         read(&self.newest, id).map(essence) == read(&self.made, id).map(essence)
     }
 
-    /// Waits until the disk has what was saved last.
+    /// Syncs the latest record and updates the durable copy.
     pub(super) fn save_for_good(&self, id: &str) -> io::Result<()> {
         let Some(record) = read(&self.newest, id) else { return Ok(()) };
         self.newest.sync(id)?;
         match self.made.save_for_good(id, &record.encode_to_vec()) {
-            // The other one counts, and is not replaced while there is no room.
+            // The latest record is synced and takes precedence, and it is not replaced while the
+            // disk is full.
             Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(()),
             saved => saved,
         }
     }
 
-    /// Waits for the disk.
+    /// Removes a record and syncs the removal.
     pub(super) fn remove_for_good(&self, id: &str) -> io::Result<()> {
         self.remove(id)?;
         self.made.sync(id)?;
@@ -90,26 +92,28 @@ impl Store {
     }
 }
 
-/// None for one that a power cut has emptied, or that is another's.
+/// Reads a record. Returns `None` if it is missing, corrupt or has another ID.
 fn read(records: &Records, name: &str) -> Option<ContainerRecord> {
     let record = ContainerRecord::decode(&*records.read(name)?).ok()?;
     (record.id == name).then_some(record)
 }
 
-/// What it is, whether it was started, and how it came to rest. What else it does by itself, which may be much, waits for no disk.
+/// Returns the fields that must be durable: the configuration, whether the container was started,
+/// and its final exit. Other, more frequent changes are not synced.
 fn essence(record: ContainerRecord) -> impl PartialEq {
     let has_run = record.state.as_ref().is_some_and(|state| state.started_at.is_some());
     let life = (has_run || record.restarting, record.stopped_by_user, last_end(&record));
     (record.config, record.networks, record.removal, life)
 }
 
-/// Its state, where that is an end which no start follows.
+/// Returns the container's state if it has exited and no start is pending.
 fn last_end(record: &ContainerRecord) -> Option<ContainerStateInfo> {
     let state = record.ended.as_ref().or(record.state.as_ref())?;
     (state.status() == ContainerStatus::Exited && !record.restarting).then(|| state.clone())
 }
 
-/// It does not run. Its last state is not known, unless that was saved for good.
+/// Converts a record to a stopped container. The exit status is unknown unless a final exit was
+/// recorded.
 fn as_lost(mut record: ContainerRecord) -> ContainerRecord {
     let (made_at, end) = (record.created_at, last_end(&record));
     (record.attached, record.restarting, record.stopping, record.ended) =
@@ -122,7 +126,7 @@ fn as_lost(mut record: ContainerRecord) -> ContainerRecord {
     let state = record.state.insert(ContainerStateInfo::default());
     state.set_status(ContainerStatus::Exited);
     state.exit_code = UNKNOWN_END;
-    state.error = "its state was lost when its host lost power".to_owned();
+    state.error = "the container's state was lost when its host lost power".to_owned();
     state.started_at = made_at;
     state.finished_at = made_at;
     record
@@ -135,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_that_a_power_cut_has_emptied_is_as_it_was_made() {
+    fn falls_back_to_durable_copy() {
         let dir = tempfile::tempdir().unwrap();
         let records = |name: &str| {
             Records::open(dir.path().join(name), dir.path().join(format!("{name}-spare"))).unwrap()

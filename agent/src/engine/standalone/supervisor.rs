@@ -1,5 +1,5 @@
-//! A running container's keeper: watches over its health, sees its end, and brings it back where
-//! its restart policy says so.
+//! Supervises running standalone containers: runs health checks, records exits and applies the
+//! restart policy.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -19,33 +19,33 @@ use super::{Single, Singles, now};
 use crate::engine::container::UNKNOWN_END;
 use crate::engine::container::health::{self, Check};
 
-/// The wait before the first restart; doubles with each up to [`LAST_WAIT`] (Docker's numbers).
+/// Initial restart delay. Doubles on each restart up to [`LAST_WAIT`], as in Docker.
 const FIRST_WAIT: Duration = Duration::from_millis(100);
 const LAST_WAIT: Duration = Duration::from_secs(60);
-/// One that ran for so long begins with the first wait again.
+/// Run time after which the restart delay is reset.
 const GOOD_RUN: Duration = Duration::from_secs(10);
-/// For shims to tell what an agent before this one has not recorded. One may hang, and nobody waits for it but who
-/// wants something of its container.
+/// How long startup waits for shims to report their state. After that, a hung shim blocks only
+/// operations on its own container.
 const SHIMS: Duration = Duration::from_secs(3);
-/// For those who were attached to a container when an agent before this one ended: they come back for the
-/// rest of its output, which goes with it.
+/// Delay before auto-removing a container after an agent restart, so that attached clients can
+/// reconnect for the remaining output.
 const RETURN: Duration = Duration::from_secs(5);
 
-/// Keeps a container that runs, or is between two runs, until its end without a restart.
+/// Spawns a task that supervises a container until it exits without being restarted.
 pub(super) fn spawn(singles: &Singles, single: &Arc<Single>) {
     tokio::spawn(keep(singles.clone(), single.clone(), single.run(), None));
 }
 
-/// What an agent before this one has not come to the end of.
+/// An operation that a previous agent did not complete.
 enum Unfinished {
     Removal {
         volumes: bool,
     },
-    /// It was to go with its end.
+    /// Automatic removal after exit (`--rm`).
     Leaving,
     Restart,
     Stop,
-    /// It was to run, and has ended with its host.
+    /// The container stopped with the host, and its policy restarts it.
     Start,
 }
 
@@ -71,7 +71,7 @@ fn unfinished(record: &ContainerRecord, is_up: bool) -> Option<Unfinished> {
 }
 
 impl Singles {
-    /// Goes on with what an agent before this one has left.
+    /// Resumes supervision and interrupted operations after an agent restart.
     pub(crate) async fn resume(&self) {
         let returned = Instant::now() + RETURN;
         self.let_go();
@@ -84,7 +84,7 @@ impl Singles {
                 known.extend(single);
             }
         };
-        // The rest comes later.
+        // The remaining containers are resumed in the background.
         let _ = tokio::time::timeout(SHIMS, in_time).await;
         self.go_on(known).await;
         if !taken_up.is_empty() {
@@ -97,22 +97,23 @@ impl Singles {
         }
     }
 
-    /// Keeps one that is up from here on.
+    /// Recovers a container's state and supervises it if it is up.
     async fn take_up(self, single: Arc<Single>, returned: Instant) -> Arc<Single> {
         {
-            // Whoever wants something of it waits until this is known.
+            // Block other operations until the state is known.
             let _busy = single.busy.lock().await;
             self.find_run(&single).await;
             if !single.is_up() {
                 return single.clone();
             }
-            // Not asked of its shim: those of one that has ended are given back at once.
+            // No need to query the shim: if the container has exited, its ports are released right
+            // away.
             if self.node().runtime.exists(&single.id) {
                 let ports: Vec<_> =
                     single.record().ports.iter().filter_map(crate::engine::node::port).collect();
                 let claimed = self.node().network.claim_ports(&single.id, &ports).await;
                 if let Err(error) = claimed {
-                    tracing::warn!(container.id = single.id, %error, "a port of a container");
+                    tracing::warn!(container.id = single.id, %error, "cannot reopen the container's published ports");
                 }
             }
             if single.record().stopped_by_user {
@@ -123,7 +124,7 @@ impl Singles {
         single
     }
 
-    /// Finishes what was begun with those, once the network has them.
+    /// Applies the network state, then finishes the containers' interrupted operations.
     async fn go_on(&self, known: impl IntoIterator<Item = Arc<Single>>) {
         self.apply_network().await;
         for single in known {
@@ -133,8 +134,8 @@ impl Singles {
         }
     }
 
-    /// Containers stand still while an image is made of them, and an agent before this one may have ended in
-    /// the middle of that. Those of services are paused by nobody else.
+    /// Unpauses containers left paused by an interrupted commit. Task containers are never paused
+    /// for any other reason.
     fn let_go(&self) {
         let runtime = &self.node().runtime;
         let is_meant = |id: &String| {
@@ -146,7 +147,7 @@ impl Singles {
                 && !is_meant(&id)
                 && let Err(error) = runtime.pause(&id, false)
             {
-                tracing::warn!(container.id = id, %error, "it stays paused");
+                tracing::warn!(container.id = id, %error, "cannot unpause the container");
             }
         }
     }
@@ -174,16 +175,17 @@ async fn finish(singles: Singles, single: Arc<Single>, unfinished: Unfinished) {
         }
     };
     if let Err(error) = done {
-        tracing::warn!(container.id = single.id, error, "can't finish what was begun with it");
+        tracing::warn!(container.id = single.id, error, "cannot finish an interrupted container operation");
     }
     singles.keep_for_good(&single).await;
 }
 
-/// `returned`: when those have come back who were attached to it while there was no agent.
+/// Supervises a container. `returned` is the time by which clients have reattached after an agent
+/// restart.
 async fn keep(singles: Singles, single: Arc<Single>, run: Arc<Run>, returned: Option<Instant>) {
     let mut wait = FIRST_WAIT;
     loop {
-        // The end may have been recorded by an agent before this one.
+        // A previous agent may already have recorded the exit.
         if !is_between_runs(&single) {
             let checks = watch_health(&singles, &single).map(AbortOnDropHandle::new);
             let exit = singles.node().runtime.wait(&single.id).await.ok().flatten();
@@ -195,7 +197,7 @@ async fn keep(singles: Singles, single: Arc<Single>, run: Arc<Run>, returned: Op
         }
         let mut runs = false;
         while is_between_runs(&single) && !runs {
-            // As for any start: its networks and limits do not change meanwhile.
+            // As for any start, prevent concurrent changes to networks and limits.
             let turn = async {
                 tokio::time::sleep(wait).await;
                 single.settings.lock().await
@@ -205,9 +207,9 @@ async fn keep(singles: Singles, single: Arc<Single>, run: Arc<Run>, returned: Op
                 () = run.unwanted() => None,
                 settings = turn => Some(settings),
             };
-            // Its policy may be another by now.
+            // The restart policy may have changed.
             if settings.is_none() || !is_to_restart(&single.record(), &single.state(), &run) {
-                // An agent before this one may have begun a run.
+                // A previous agent may have left a partial start.
                 singles.release(&single).await;
                 singles.change_state(&single, |state| state.set_status(ContainerStatus::Exited));
                 break;
@@ -236,8 +238,8 @@ fn is_between_runs(single: &Single) -> bool {
     single.state().status() == ContainerStatus::Restarting
 }
 
-/// Records the end and gives back what the run had. The record is on disk first: nothing else tells
-/// an agent that starts anew that it is over, and how it ended.
+/// Records an exit and releases the run's resources. The record is saved first, because it is then
+/// the only source of the exit status.
 async fn end(singles: &Singles, single: &Single, run: &Run, exit: Option<ExitStatus>) {
     singles.change(single, |record| {
         let mut state = record.state.clone().unwrap_or_default();
@@ -246,7 +248,7 @@ async fn end(singles: &Singles, single: &Single, run: &Run, exit: Option<ExitSta
         state.oom_killed = exit.is_some_and(|exit| exit.oom_killed);
         state.error = match exit {
             None => {
-                "its end was not recorded: the host restarted, or its shim was killed".to_owned()
+                "exit status unknown: the host restarted or the container's shim was killed".to_owned()
             }
             Some(exit) if exit.oom_killed => "out of memory".to_owned(),
             Some(_) => String::new(),
@@ -254,7 +256,7 @@ async fn end(singles: &Singles, single: &Single, run: &Run, exit: Option<ExitSta
         let finished = exit.map(|exit| shoal_proto::api::time::timestamp(exit.finished_at));
         state.finished_at = finished.or_else(now);
         if state.health() != Health::None {
-            // Whoever looks at its health alone is not to take it for well.
+            // An exited container must not appear healthy.
             state.set_health(Health::Unhealthy);
         }
         state.set_status(match is_to_restart(record, &state, run) {
@@ -274,7 +276,7 @@ fn run_time(state: &ContainerStateInfo) -> Duration {
     time(&state.finished_at).duration_since(time(&state.started_at)).unwrap_or_default()
 }
 
-/// Whether the policy brings back one that has come to that state.
+/// Returns whether the restart policy restarts a container in this state.
 pub(super) fn is_to_restart(
     record: &ContainerRecord,
     state: &ContainerStateInfo,
@@ -294,7 +296,7 @@ pub(super) fn is_to_restart(
         }
 }
 
-/// The health check that the container or its image has.
+/// Returns the container's effective health check.
 fn check(record: &ContainerRecord) -> Option<Check> {
     let spec = record.config.clone().unwrap_or_default().spec.unwrap_or_default();
     let image = shoal_image::read_health_check(record.image_config.as_bytes());
@@ -337,7 +339,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_has_ended_with_its_host_starts_with_it() {
+    fn restart_policy_applies_after_reboot() {
         use ContainerRestart::{Always, No, OnFailure, UnlessStopped};
         let starts = |condition: ContainerRestart, exit_code, stopped_by_user| {
             let restart = ContainerRestartPolicy { condition: condition.into(), max_retries: 0 };

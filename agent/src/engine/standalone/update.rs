@@ -1,4 +1,4 @@
-//! Other limits, or another restart policy, for a container that is there.
+//! Updates the resource limits and restart policy of an existing container.
 
 use shoal_proto::v1::{ContainerLimits, ContainerStatus, UpdateContainerRequest};
 use shoal_runtime::spec::{self, ContainerOptions};
@@ -32,7 +32,7 @@ impl Singles {
             config.restart = restart;
             config.spec.get_or_insert_default().limits = limits;
         });
-        // Its wait for the next run may be long.
+        // Cancel a pending restart now rather than after its delay.
         let (state, run) = (single.state(), single.run());
         if state.status() == ContainerStatus::Restarting
             && !supervisor::is_to_restart(&single.record(), &state, &run)
@@ -44,15 +44,15 @@ impl Singles {
         Ok(())
     }
 
-    /// Holds it to the limits, when it runs.
+    /// Validates the limits and applies them if the container is running.
     async fn hold(&self, single: &Single, limits: &ContainerLimits) -> Result<(), SingleError> {
         let mut options = ContainerOptions::default();
         container::limit(&mut options, limits).map_err(SingleError::Invalid)?;
         let mut resources =
             spec::resources(&options).map_err(|error| SingleError::Invalid(error.to_string()))?;
-        // Devices stay as they are.
+        // Leave the device rules unchanged.
         resources.set_devices(None);
-        // Between two runs there is nothing to limit: the next one begins with them.
+        // A container that is not running gets the limits at its next start.
         if !matches!(single.state().status(), ContainerStatus::Running | ContainerStatus::Paused) {
             return Ok(());
         }
@@ -67,7 +67,7 @@ fn is_given<T: Default + PartialEq>(value: &T) -> bool {
     *value != T::default()
 }
 
-/// The fields that are given.
+/// Copies the listed fields that are set to a non-default value.
 macro_rules! take {
     ($own:ident <- $new:ident: $($field:ident),*) => {$(
         if is_given(&$new.$field) {
@@ -76,9 +76,9 @@ macro_rules! take {
     )*};
 }
 
-/// What is given replaces what there was.
+/// Returns the current limits overridden by those set in `new`.
 fn merged(mut own: ContainerLimits, new: ContainerLimits) -> ContainerLimits {
-    // What it was, said or not; it follows a memory limit that is above it.
+    // Keep the effective swap limit, unless the new memory limit exceeds it.
     let swap = match own.memory_swap_bytes {
         0 => own.memory_bytes.saturating_mul(2),
         set => set,
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_of_swap_stays_unless_the_memory_outgrows_it() {
+    fn keeps_swap_limit_unless_memory_exceeds_it() {
         for (own, new, expected) in [
             ((50, 0), (60, 0), (60, 100)),
             ((50, 0), (200, 0), (200, 0)),
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_named_stays() {
+    fn keeps_unspecified_limits() {
         let rate = DeviceLimit { path: "/dev/sda".to_owned(), rate: 5 };
         let own = ContainerLimits {
             cpu_quota: 5000,
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn one_of_the_ways_to_say_how_much_processor_time_is_enough() {
+    fn rejects_cpus_with_quota_or_period() {
         let config = |limits| {
             let spec = ContainerSpec { limits: Some(limits), ..ContainerSpec::default() };
             ContainerConfig { spec: Some(spec), ..ContainerConfig::default() }

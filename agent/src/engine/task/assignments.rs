@@ -15,21 +15,21 @@ pub(super) use desired_network::{asked_mtu, hostname, network};
 
 use crate::engine::node::ClusterView;
 
-/// Everything that the managers have told this node.
+/// All state that the managers have sent to this node.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Assigned {
-    /// The cluster's; none where no manager has told this.
+    /// Cluster epoch, or `None` if no manager has reported it.
     epoch: Option<u64>,
     tasks: BTreeMap<String, Task>,
     networks: BTreeMap<String, Network>,
     frontends: BTreeMap<String, ServiceFrontend>,
-    /// All that is known of the services' tasks, by the task.
+    /// Service endpoints by task ID.
     endpoints: BTreeMap<String, Endpoint>,
-    /// Secrets and configs, without their data once those were taken.
+    /// Secrets and configs. Their data is dropped once it has been stored.
     payloads: BTreeMap<String, Payload>,
-    /// Single containers, of this node and of others.
+    /// Standalone containers on any node.
     containers: BTreeMap<String, Container>,
-    /// Where the other nodes are.
+    /// The other nodes, by ID.
     peers: BTreeMap<String, Peer>,
 }
 
@@ -46,7 +46,7 @@ impl Assigned {
         &self.networks
     }
 
-    /// Where the other nodes say that they are, each as `HOST:PORT`.
+    /// Returns the peers' advertised addresses, as `HOST:PORT`.
     pub(crate) fn peer_addresses(&self) -> impl Iterator<Item = &str> {
         self.peers.values().map(|peer| peer.address.as_str())
     }
@@ -85,8 +85,8 @@ impl Assigned {
         }
     }
 
-    /// Takes in how tasks have ended: the managers send no echo of what the node itself has told them. One that is over
-    /// has no address any more, which may be another's by now.
+    /// Merges in the terminal statuses of local tasks, which the managers do not echo back. A
+    /// finished task's address may already have been reassigned.
     pub(crate) fn note_ends(&mut self, status: impl Fn(&str) -> Option<TaskStatus>) {
         let is_over = |status: &TaskStatus| status.state().is_terminal();
         for (id, task) in &mut self.tasks {
@@ -98,7 +98,7 @@ impl Assigned {
         }
     }
 
-    /// What the single containers of this node are to go by.
+    /// Returns the cluster state for this node's standalone containers.
     pub(crate) fn view(&self, own: &str) -> ClusterView {
         let own = self.containers.values().filter(|container| container.node_id == own);
         ClusterView {
@@ -116,8 +116,7 @@ impl Assigned {
         }
     }
 
-    /// Gives the secrets and configs that have come with their data to `keep`; the data of those
-    /// that are kept there are not kept here.
+    /// Passes each payload that still has data to `keep`, and drops the data if it returns `true`.
     pub(crate) fn hand_over(&mut self, mut keep: impl FnMut(&Payload) -> bool) {
         for payload in self.payloads.values_mut().filter(|payload| !payload.data.is_empty()) {
             if keep(payload) {
@@ -126,12 +125,13 @@ impl Assigned {
         }
     }
 
-    /// Ids of the secrets and configs that this node's tasks need.
+    /// Returns the IDs of the secrets and configs that this node's tasks need.
     pub(crate) fn payloads(&self) -> BTreeSet<&str> {
         self.payloads.keys().map(String::as_str).collect()
     }
 
-    /// As one full message, without the data of secrets and configs: it may go to disk.
+    /// Encodes the state as a full assignment without payload data, so that it is safe to write to
+    /// disk.
     pub(crate) fn to_message(&self) -> Assignments {
         let networks = self.networks.values().cloned().map(Change::Network);
         let frontends = self.frontends.values().cloned().map(Change::Frontend);

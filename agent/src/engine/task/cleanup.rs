@@ -1,5 +1,5 @@
-//! What is taken away when a task ends, is forgotten, or was left behind by a crash. Each step
-//! goes on when the one before has failed; what failed is logged.
+//! Cleanup after a task exits, is unassigned or was left behind by a crash. Failed steps are logged
+//! and do not prevent later ones.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -15,17 +15,19 @@ use tokio::time::Instant;
 use crate::engine::container::{images, remove_layer};
 use crate::engine::node::Node;
 
-/// As long as a container's output waits for a reader that hangs.
+/// How long to wait for log readers before deleting a log. Matches how long container output waits
+/// for a stalled reader.
 const READERS_PATIENCE: Duration = Duration::from_secs(10);
 const READERS_PAUSE: Duration = Duration::from_millis(50);
 
 fn note<E: Display>(task: &str, what: &str, result: Result<(), E>) {
     if let Err(error) = result {
-        tracing::warn!(task.id = task, %error, "can't take away the {what}");
+        tracing::warn!(task.id = task, %error, "cannot remove the {what}");
     }
 }
 
-/// The same for work that a container decides the length of: on a thread that nobody else waits for.
+/// Runs a cleanup step on a blocking thread and logs any failure. A container can make these steps
+/// arbitrarily slow.
 async fn apart<E: Display + Send + 'static>(
     task: &str,
     what: &str,
@@ -37,20 +39,19 @@ async fn apart<E: Display + Send + 'static>(
     }
 }
 
-/// The container with all it holds of the host's: interfaces, ports, mounts, its writable layer.
-/// The log stays.
+/// Deletes a container and its interfaces, ports, mounts and writable layer. Keeps the log.
 pub(super) async fn release(node: &Node, task: &str) {
     release_run(node, task).await;
     note(task, "writable layer", remove_layer(node, task).await);
 }
 
-/// The same without its writable layer.
+/// Deletes a container and its interfaces, ports and mounts. Keeps the writable layer and the log.
 pub(crate) async fn release_run(node: &Node, task: &str) {
     let (runtime, id) = (node.runtime.clone(), task.to_owned());
     apart(task, "container", move || runtime.delete(&id)).await;
     let (volumes, id) = (node.clone(), task.to_owned());
     let released = tokio::task::spawn_blocking(move || volumes.volumes.release(&id)).await;
-    note(task, "mounts of volumes", released);
+    note(task, "volume mounts", released);
     note(task, "mounted images", images::release(node, task).await);
     note(task, "interfaces", node.network.detach(task).await);
     node.network.release_ports(task).await;
@@ -62,9 +63,9 @@ pub(crate) async fn release_run(node: &Node, task: &str) {
     }
 }
 
-/// Everything else of a task that the managers have forgotten.
+/// Deletes all remaining state of a task that is no longer assigned.
 pub(super) async fn forget(node: &Node, task: &str) {
-    // First: by that a copy knows that files are missing.
+    // Remove the layer first, because running copies use its absence to detect missing files.
     note(task, "writable layer", remove_layer(node, task).await);
     forget_files(node, task, true).await;
     node.ports.release(task);
@@ -72,15 +73,17 @@ pub(super) async fn forget(node: &Node, task: &str) {
     node.reports.forget(task);
 }
 
-/// The log and, where asked, the volumes that have no name and that no other container has.
+/// Deletes a container's log and, if `volumes` is set, the anonymous volumes that no other
+/// container uses.
 pub(crate) async fn forget_files(node: &Node, task: &str, volumes: bool) {
     node.checks.forget(task);
     forget_log(task.to_owned(), node.log_dir(task), node.log_path(task));
     let (node, id) = (node.clone(), task.to_owned());
-    apart(task, "volumes without a name", move || node.volumes.leave(&id, volumes)).await;
+    apart(task, "anonymous volumes", move || node.volumes.leave(&id, volumes)).await;
 }
 
-/// Whoever reads the log has some time for the rest of it; an agent that ends meanwhile leaves it to the next.
+/// Deletes a log after giving active readers time to finish. If the agent stops first, the next
+/// start deletes it.
 fn forget_log(task: String, folder: PathBuf, log: PathBuf) {
     let forget = move || note(&task, "log", remove_dir(&folder));
     if !is_log_read(&log) {
@@ -95,8 +98,8 @@ fn forget_log(task: String, folder: PathBuf, log: PathBuf) {
     });
 }
 
-/// What belongs to no task or container that the node has, and what runs have left that are over: an
-/// agent before this one came to no end with it. `running` are those that may have a run.
+/// Removes leftovers of the previous run: resources of unknown containers, and run resources of
+/// containers that are not in `running`.
 pub(crate) async fn collect_garbage(
     node: &Node,
     known: &BTreeSet<String>,
@@ -112,7 +115,7 @@ pub(crate) async fn collect_garbage(
         Err(error) => tracing::warn!(%error, "can't list the interfaces"),
     }
     for id in found.iter().filter(|id| known.contains(*id) && !running.contains(*id)) {
-        tracing::info!(container.id = id, "left over from a run that has ended");
+        tracing::info!(container.id = id, "cleaning up after an exited container");
         release_run(node, id).await;
     }
     match node.images.snapshots().await {
@@ -129,16 +132,16 @@ pub(crate) async fn collect_garbage(
         Err(error) => tracing::warn!(%error, "can't list the writable layers"),
     }
     for id in found.iter().filter(|id| !known.contains(*id)) {
-        tracing::info!(container.id = id, "left behind by a crash");
+        tracing::info!(container.id = id, "removing a container left behind by a crash");
         release(node, id).await;
     }
     let (volumes, running) = (node.clone(), running.clone());
     let released = tokio::task::spawn_blocking(move || volumes.volumes.release_others(&running));
-    note("", "mounts of volumes", released.await);
+    note("", "volume mounts", released.await);
     for id in node.statuses.tasks().iter().filter(|id| !known.contains(*id)) {
         forget(node, id).await;
     }
-    // A log does not say whose it was, nor that anybody has asked for the end of his volumes.
+    // A leftover log does not show whether volume removal was requested, so keep the volumes.
     for id in names_in(&node.data_dir.join("logs")).filter(|id| !known.contains(id)) {
         forget_files(node, &id, false).await;
     }
@@ -150,7 +153,7 @@ fn names_in(folder: &Path) -> impl Iterator<Item = String> {
 }
 
 fn remove_dir(path: &Path) -> io::Result<()> {
-    // A container may have had them.
+    // A container may have modified these files.
     match remove_tree(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,

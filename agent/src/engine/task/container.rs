@@ -1,4 +1,4 @@
-//! From a task to a container that runs: image, mounts, files, spec, interfaces, start.
+//! Prepares and starts a task's container: image, mounts, files, spec and interfaces.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -25,12 +25,13 @@ fn rejected(error: impl ToString) -> Refusal {
     Refusal::Rejected(error.to_string())
 }
 
-/// The ports with a number that the node must open for the task.
+/// Returns the task's published ports in the network engine's format.
 pub(super) fn ports(task: &Task) -> Vec<PublishedPort> {
     task.ports.iter().filter_map(port).collect()
 }
 
-/// What its container is to be, with what the task holds of its node.
+/// Returns the task's container spec, with its reservations, generic resources and co-located tasks
+/// applied.
 fn container_spec(task: &Task) -> ContainerSpec {
     let spec = task.spec.clone().unwrap_or_default();
     let mut container = spec.container.unwrap_or_default();
@@ -50,16 +51,16 @@ fn container_spec(task: &Task) -> ContainerSpec {
     container
 }
 
-/// What the container of a task on this node is, for those who look into it.
+/// Returns a local task's effective container spec, with templates expanded.
 pub(crate) fn described(node: &Node, task: &Task) -> Result<ContainerSpec, String> {
     let mut filled_in = task.clone();
     template::fill_in(node, &mut filled_in)?;
     Ok(container_spec(&filled_in))
 }
 
-/// Gets the images and the ports that have a number.
+/// Pulls the task's images and binds its explicitly numbered ports.
 pub(super) async fn prepare(node: &Node, task: &Task) -> Result<Image, Refusal> {
-    // Said where people look, and not found out by what does not answer.
+    // Report network failures in the task's status, rather than starting an unreachable container.
     let trouble = node.network_trouble.borrow().clone().filter(|_| !task.networks.is_empty());
     if let Some(words) = trouble {
         return Err(Refusal::Rejected(words));
@@ -75,7 +76,7 @@ pub(super) async fn prepare(node: &Node, task: &Task) -> Result<Image, Refusal> 
     Ok(image)
 }
 
-/// Of the platforms that a service asks for, the one that suits a node best; none where it leaves that to the node.
+/// Returns the service's platform that best matches this node, or `None` to use the node's default.
 fn platform(spec: &TaskSpec, own: &Platform) -> Option<Platform> {
     let asked = spec.placement.iter().flat_map(|placement| &placement.platforms);
     let asked = asked.filter(|one| !one.architecture.is_empty()).map(Platform::from);
@@ -83,9 +84,10 @@ fn platform(spec: &TaskSpec, own: &Platform) -> Option<Platform> {
     fit.min_by_key(|(rank, _)| *rank).map(|(_, one)| one)
 }
 
-/// The image that is here, or that its registry has, as the task wants it.
+/// Resolves or pulls the task's image according to its pull policy.
 async fn image(node: &Node, task: &Task) -> Result<Image, Refusal> {
-    // It goes on with what an attempt of the same spec has written to an image's files, whatever the tag means by now.
+    // Reuse the image of an earlier attempt with the same spec, even if the tag has moved, because
+    // its writable layer is reused.
     let earlier = task.predecessors.iter().filter(|one| one.same_spec).map(|one| &one.task_id);
     for attempt in [&task.id].into_iter().chain(earlier) {
         if let Some(image) = made_of(node, attempt).await {
@@ -105,7 +107,7 @@ async fn image(node: &Node, task: &Task) -> Result<Image, Refusal> {
     match (pull, here) {
         (PullPolicy::Never, None) => {
             return Err(Refusal::Rejected(format!(
-                "image {name} is not on this node, and is never to be pulled"
+                "image {name} is not on this node, and the pull policy is never"
             )));
         }
         (PullPolicy::Missing | PullPolicy::Never, Some(image)) => return Ok(image),
@@ -123,33 +125,33 @@ async fn image(node: &Node, task: &Task) -> Result<Image, Refusal> {
     let platform = platform.unwrap_or_else(Platform::host);
     let reference = reference()?;
     let image = node.images.pull(&reference, &platform, &logins, |_| {}).await.map_err(rejected)?;
-    // One that was here may have lost the tag to a newer one.
+    // Do not retag an existing image, whose tag may have moved to a newer one.
     if is_new {
         node.images.adopt_tag(&reference).await.map_err(rejected)?;
     }
     Ok(image)
 }
 
-/// The image that the task's container was made of, if it is still on this node.
+/// Returns the image that a task's container was created from, if it is still on this node.
 pub(super) async fn made_of(node: &Node, task: &str) -> Option<Image> {
     match node.images.snapshot(task).await {
         Ok(snapshot) => snapshot.and_then(|(_, image)| image),
         Err(error) => {
-            tracing::warn!(task.id = task, %error, "the image's settings are unknown");
+            tracing::warn!(task.id = task, %error, "cannot look up the task's image");
             None
         }
     }
 }
 
-/// Picks the numbers that are left to the node. Not before the task that it replaces has ended where
-/// that comes first: a range may have too few for both.
+/// Allocates the ports that the node chooses. In a stop-first update, call this after the old task
+/// has exited, because the range may be too small for both.
 pub(super) async fn pick_ports(node: &Node, task: &Task) -> Result<Vec<PortSpec>, Refusal> {
     let left = task.ports.iter().filter(|port| port.is_left_to_node());
     let left: Vec<PortSpec> = left.cloned().collect();
     node.ports.give(node, &task.id, &left, &[]).await.map_err(rejected)
 }
 
-/// Makes the container and starts its command; returns its pid.
+/// Creates and starts the task's container. Returns its PID.
 pub(super) async fn start(
     node: &Node,
     task: &Task,
@@ -163,13 +165,14 @@ pub(super) async fn start(
     if let Some(service) = volumes_from::absent(node, task) {
         return Err(Refusal::Failed(gone(service), 137));
     }
-    // What does not fit would have to be told so by each node on its way.
+    // Use the overlay MTU, so that containers do not depend on path MTU discovery.
     let mtu = match node.address {
         Some(own) => Some(node.network.overlay_mtu(own).await.map_err(rejected)?),
         None => None,
     };
     let interfaces = interfaces(task, networks, mtu)?;
-    // It may have got ready long ago, and under another agent.
+    // Check the rules again, because the task may have become ready long ago or before an agent
+    // restart.
     if !interfaces.is_empty() {
         node.fabric.require().await.map_err(rejected)?;
     }
@@ -185,7 +188,7 @@ pub(super) async fn start(
     let sent = |used: &_| payloads::sent(node, used);
     let given = payloads::give(node, task, &mut spec, (user, ids), &sent);
     let files = given.map_err(Refusal::Rejected)?;
-    // One that goes on with the files of an attempt before it is no new container, if that one has come so far.
+    // Skip volume population if an earlier attempt already initialized this writable layer.
     if !snapshot.is_initialized() {
         let made = container::make_volumes(node, &task.id, &spec, &image.config, &snapshot).await;
         made.map_err(Refusal::Rejected)?;
@@ -197,9 +200,10 @@ pub(super) async fn start(
     (place.files, place.namespaces) = (files, namespaces);
     let modes = [&spec.network_mode, &spec.ipc_mode, &spec.pid_mode];
     let is_within = |id: &str| modes.iter().any(|mode| mode.strip_prefix("container:") == Some(id));
-    // Volumes outlive their containers.
+    // Only shared namespaces need a running container. Shared volumes outlive it.
     for companion in task.companions.iter().filter(|one| is_within(&one.task_id)) {
-        // Just now: both are made anew, and nothing is wrong with this one.
+        // If the other task has just exited, both are recreated. Fail rather than reject, since
+        // this task's spec is valid.
         let state = container::state(node, &companion.task_id).await;
         if !matches!(state, Ok(ContainerState::Running { .. })) {
             return Err(Refusal::Failed(gone(&companion.service), 137));
@@ -215,7 +219,7 @@ pub(super) async fn start(
     };
     let is_unwanted = |desired: &TaskState| *desired > TaskState::Running;
     let lease = async {
-        // It tells of its failures itself.
+        // The sync logs its own errors.
         let _ = kept.await;
         if task.spec.as_ref().is_some_and(|spec| spec.fenced) {
             let mut desired = desired.clone();
@@ -224,9 +228,10 @@ pub(super) async fn start(
                 true = async { desired.wait_for(is_unwanted).await.is_ok() } => {}
             }
         }
-        // A node that comes back hears of that before it has a lease: another may run in this one's place.
+        // A reconnected node learns of a shutdown before it gets a lease. A replacement may already
+        // be running elsewhere.
         match is_unwanted(&desired.borrow()) {
-            true => Err(StartError::Setup("it is not wanted any more".to_owned())),
+            true => Err(StartError::Setup("the task was shut down before it started".to_owned())),
             false => Ok(()),
         }
     };
@@ -238,31 +243,32 @@ pub(super) async fn start(
     })
 }
 
-/// Begins to bring to the disk what an agent finds the task's files by after a power cut, and how far it has come.
+/// Starts syncing the task's status and snapshot metadata, so that they survive a power failure.
 pub(super) fn keep_for_good(node: Node, task: String) -> tokio::task::JoinHandle<()> {
     tokio::task::spawn_blocking(move || {
         let synced = node.statuses.sync(&task).and_then(|()| node.images.sync_snapshot(&task));
         if let Err(error) = synced {
-            tracing::warn!(task.id = task, %error, "a power cut could lose its state");
+            tracing::warn!(task.id = task, %error, "cannot sync the task's state; it may be lost in a power failure");
         }
     })
 }
 
-/// Of a service whose namespaces or volumes the task was to have.
+/// Returns the error for a co-located service whose container has disappeared.
 fn gone(service: &str) -> String {
-    format!("the container of {service} is gone, whose namespaces or volumes it shares")
+    format!("the container of {service} is gone, but this task shares its namespaces or volumes")
 }
 
-/// Why a task's namespaces can't be had.
+/// An error from resolving a task's namespaces.
 #[derive(Debug, thiserror::Error)]
 enum Unshared {
-    #[error("a task can't share another container's namespaces: that one may be on another node")]
+    #[error("a task can't share another container's namespaces, because that container may be on \
+         another node")]
     Elsewhere,
     #[error(transparent)]
     Mode(#[from] UnknownMode),
 }
 
-/// What people call the task's container.
+/// Returns the name of a task's container, `SERVICE.SLOT.ID`.
 pub(crate) fn name(task: &Task) -> String {
     format!("{}.{}.{}", task.service_name, task.slot, task.id)
 }
@@ -293,7 +299,8 @@ fn interfaces(
         .collect()
 }
 
-/// What can't be read was refused where it was asked for.
+/// Converts an interface spec. Invalid values are ignored because the API has already rejected
+/// them.
 pub(crate) fn settings(interface: InterfaceSpec) -> InterfaceSettings {
     InterfaceSettings {
         mac: mac::parse(&interface.mac_address).ok(),
@@ -305,7 +312,7 @@ pub(crate) fn settings(interface: InterfaceSpec) -> InterfaceSettings {
     }
 }
 
-/// How a container learns what its task holds, as in Swarm.
+/// Formats the environment variable for an assigned generic resource, as in Swarm.
 fn variable(held: &GenericResource) -> String {
     let value = match held.names.is_empty() {
         true => held.count.to_string(),
@@ -320,7 +327,7 @@ mod tests {
     use shoal_proto::v1::Placement;
 
     #[test]
-    fn an_image_is_for_the_platform_that_its_service_asks_for() {
+    fn selects_best_matching_service_platform() {
         let of = |platforms: &[&str]| {
             let platforms = platforms.iter().map(|one| one.parse::<Platform>().unwrap().into());
             let placement = Placement { platforms: platforms.collect(), ..Placement::default() };
@@ -336,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_is_told_what_its_task_holds_of_generic_resources() {
+    fn exposes_generic_resources_as_env() {
         let container = ContainerSpec {
             env: vec!["A=b".to_owned(), "DOCKER_RESOURCE_GPU=7".to_owned()],
             ..ContainerSpec::default()
@@ -351,7 +358,7 @@ mod tests {
             generic_resources: vec![held("gpu", 2, &[]), held("nvme-ssd", 0, &["a", "b"])],
             ..Task::default()
         };
-        // The last of a name counts.
+        // The last value of a variable wins.
         let expected = [
             "A=b",
             "DOCKER_RESOURCE_GPU=7",

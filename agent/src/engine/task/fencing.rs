@@ -1,5 +1,5 @@
-//! Containers of tasks that are fenced: each runs on a lease that follows the node's, and is killed
-//! when no manager has been reached for too long, by its shim when the agent is not there to do it.
+//! Leases for fenced tasks. Each container's lease tracks the node's. When no manager has been
+//! reached for too long, the container is killed, by its shim if the agent is not running.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use shoal_runtime::{RuntimeError, uptime};
 use crate::engine::container::blocking;
 use crate::engine::node::Node;
 
-/// Gives a container that was created its first lease; waits until the node has one.
+/// Waits until the node has a valid lease, then sets it on a newly created container.
 pub(super) async fn begin(node: &Node, id: &str) -> Result<(), RuntimeError> {
     let mut lease = node.lease.watch();
     let good = lease.wait_for(|until| until.is_some_and(|until| until > uptime())).await;
@@ -18,7 +18,7 @@ pub(super) async fn begin(node: &Node, id: &str) -> Result<(), RuntimeError> {
     set(node, id, until).await
 }
 
-/// Keeps a container's lease up with the node's; never ends.
+/// Extends a container's lease whenever the node's changes. Never returns.
 pub(super) async fn follow(node: &Node, id: &str) -> Infallible {
     let mut lease = node.lease.watch();
     loop {
@@ -26,8 +26,9 @@ pub(super) async fn follow(node: &Node, id: &str) -> Infallible {
         if let Some(until) = until
             && let Err(error) = set(node, id, until).await
         {
-            // It is not made yet, has ended, or will when its lease runs out.
-            tracing::debug!(task.id = id, %error, "a lease");
+            // The container does not exist yet, has exited, or will be killed when its lease
+            // expires.
+            tracing::debug!(task.id = id, %error, "cannot renew the container's lease");
         }
         // The node, and with it the sender, outlives this.
         let _ = lease.changed().await;

@@ -1,5 +1,5 @@
-//! Secrets, configs and what was beside the compose file, as a task is given them: files or variables. A single
-//! container that is like a task gets the same.
+//! Injects secrets, configs and project files into a container as files or environment variables.
+//! Also used for standalone containers modeled on a task.
 
 use std::fs::{self, DirBuilder, OpenOptions, Permissions};
 use std::io::{self, Write};
@@ -20,16 +20,17 @@ use crate::engine::container::payloads::{place, target};
 use crate::engine::container::{blocking, rootfs};
 use crate::engine::node::Node;
 
-/// As in Docker what is given may be a program: whether it is, its mode says.
+/// Bind mount options. As in Docker there is no `noexec`, so the file mode decides whether a file
+/// is executable.
 const READ_ONLY: [&str; 5] = ["bind", "rprivate", "ro", "nosuid", "nodev"];
 const OWN_COPY: [&str; 5] = ["bind", "rprivate", "rw", "nosuid", "nodev"];
-/// Docker's.
+/// Default file mode, as in Docker.
 const MODE: u32 = 0o444;
 
-/// Has the data of a secret or config, or says why not.
+/// Callback that returns a referenced secret or config.
 pub(crate) type Source<'a> = &'a dyn Fn(&PayloadReference) -> Result<Payload, String>;
 
-/// The container's user and group, where a file is to be theirs.
+/// Resolves the container's UID and GID if any injected file needs them as its default owner.
 pub(crate) async fn user(
     node: &Node,
     container: &ContainerSpec,
@@ -47,22 +48,24 @@ pub(crate) async fn user(
     let user = Some(container.user.clone()).filter(|user| !user.is_empty()).or(own);
     let (runtime, rootfs) = (node.runtime.clone(), rootfs(snapshot.clone()));
     let found = blocking(move || runtime.owner(&rootfs, &user.unwrap_or_default())).await;
-    // One that is not known keeps the container from its start, which says so.
+    // An unknown user is reported when the container starts.
     found.unwrap_or_default()
 }
 
-/// Those that the managers have sent to this node, for its tasks.
+/// Looks up a payload that the managers have sent for this node's tasks.
 pub(super) fn sent(node: &Node, used: &PayloadReference) -> Result<Payload, String> {
     node.payloads.get(&used.payload_id).ok_or_else(|| {
         format!("{} {} is not on this node: the managers have not sent it", used.kind(), used.name)
     })
 }
 
-/// Writes the files and sets the variables; returns how the files are mounted. `user` is the container's, and
-/// `range` the host's ids that its users are mapped to.
+/// Writes the container's payload files, sets its payload variables and returns the mounts. `user`
+/// is the container's user, and `range` its host ID mapping.
 ///
 /// # Errors
-/// One can't be had, or not so: as a variable that is no text, or below what is none.
+///
+/// Returns an error if a payload is unavailable, is not valid text for a variable, or has an
+/// invalid target or owner.
 pub(crate) fn give(
     node: &Node,
     task: &Task,
@@ -81,12 +84,13 @@ pub(crate) fn give(
         let what = format!("{} {}", used.kind(), used.name);
         let target = target(used);
         if target == Path::new("/") {
-            return Err(format!("{what}: target {:?} is the root itself", used.target));
+            return Err(format!("{what}: target {:?} must not be the root directory", used.target));
         }
         if used.kind() == PayloadKind::Files {
             let tree = FileTree::decode(&*data)
-                .map_err(|error| format!("what is mounted at {}: {error}", used.target))?;
-            // In memory, as all that is given. What a container writes is not to fill that.
+                .map_err(|error| format!("invalid project files for {}: {error}", used.target))?;
+            // Read-only files stay in the tmpfs. Writable copies go to disk, so that a container
+            // cannot fill the host's memory.
             let (dir, options) = match used.writable {
                 true => (node.files_dir(&task.id).join("given"), OWN_COPY),
                 false => (dir.clone(), READ_ONLY),
@@ -109,18 +113,18 @@ pub(crate) fn give(
     Ok(mounts)
 }
 
-/// A variable's value.
+/// Converts payload data to an environment variable value.
 fn text_of(used: &PayloadReference, data: Vec<u8>) -> Result<String, String> {
     let text = String::from_utf8(data).ok().filter(|text| !text.contains('\0'));
     text.ok_or_else(|| {
         format!(
-            "config {} can't be the variable {}: it is no text; give it as a file",
+            "config {} cannot be used as variable {}: it is not valid text; mount it as a file",
             used.name, used.env
         )
     })
 }
 
-/// The host's numbers of a file's user and group.
+/// Returns the host UID and GID for an injected file.
 fn owner(
     used: &PayloadReference,
     user: (u32, u32),
@@ -133,8 +137,7 @@ fn owner(
             Ok((range.uid.saturating_add(uid), range.gid.saturating_add(gid)))
         }
         Some(range) => Err(format!(
-            "{} {}: there is no owner {uid}:{gid} in the container, whose user namespace has {} \
-             users and groups",
+            "{} {}: owner {uid}:{gid} is outside the container's user namespace, which has {} IDs",
             used.kind(),
             used.name,
             range.count
@@ -153,7 +156,7 @@ fn write(path: &Path, data: &[u8], owner: (u32, u32), mode: u32) -> io::Result<(
     fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
-/// What the file is to hold.
+/// Returns a payload's content, expanding it if it is a template.
 fn data(
     node: &Node,
     task: &Task,
@@ -166,13 +169,13 @@ fn data(
     }
     let what = format!("{} {}", used.kind(), used.name);
     let text = String::from_utf8(payload.data)
-        .map_err(|_| format!("{what} can't be a template: it is no text"))?;
+        .map_err(|_| format!("{what} cannot be a template: it is not valid UTF-8"))?;
     let another = |kind: PayloadKind, name: &str| text_called(task, kind, name, source);
     let facts = TaskFacts { node, task, payload: Some(&another) };
     expand(&text, &facts).map(String::into_bytes).map_err(|error| format!("{what}: {error}"))
 }
 
-/// Another one of the task's, by its name or its place, for a template.
+/// Returns the text of another of the task's payloads, by name or target, for use in a template.
 fn text_called(
     task: &Task,
     kind: PayloadKind,
@@ -184,8 +187,8 @@ fn text_called(
         used.kind() == kind && (used.name == name || target(used) == place(kind, name))
     };
     let used = container.and_then(|container| container.payloads.iter().find(is_it));
-    let used = used.ok_or_else(|| format!("the task is given no {kind} {name:?}"))?;
-    String::from_utf8(source(used)?.data).map_err(|_| format!("{kind} {name} is no text"))
+    let used = used.ok_or_else(|| format!("the task has no access to {kind} {name:?}"))?;
+    String::from_utf8(source(used)?.data).map_err(|_| format!("{kind} {name} is not valid UTF-8"))
 }
 
 #[cfg(test)]
@@ -206,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_below_run_secrets_and_configs_below_the_root() {
+    fn resolves_secret_and_config_targets() {
         use PayloadKind::{Config, Secret};
         for (kind, written, expected) in [
             (Secret, "", "/run/secrets/key"),
@@ -222,19 +225,19 @@ mod tests {
     }
 
     #[test]
-    fn a_file_has_the_owner_that_the_container_knows() {
+    fn maps_file_owner_into_user_namespace() {
         let used = reference(PayloadKind::Secret, "");
         let range = |count| Some(IdRange { uid: 1000, gid: 5000, count });
         assert_eq!(owner(&used, (7, 8), None), Ok((33, 34)));
         assert_eq!(owner(&used, (7, 8), range(35)), Ok((1033, 5034)));
         let users = PayloadReference { gid: None, ..used.clone() };
-        assert_eq!(owner(&users, (7, 8), None), Ok((33, 8)), "its user's group");
+        assert_eq!(owner(&users, (7, 8), None), Ok((33, 8)), "defaults to the container's group");
         let error = owner(&used, (7, 8), range(34)).unwrap_err();
         assert!(error.contains("secret key") && error.contains("33:34"), "{error}");
     }
 
     #[test]
-    fn a_variable_is_text() {
+    fn rejects_binary_data_as_variable() {
         let used =
             PayloadReference { env: "LEVEL".to_owned(), ..reference(PayloadKind::Config, "") };
         assert_eq!(text_of(&used, b"debug\n".to_vec()).unwrap(), "debug\n");
@@ -245,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_written_anew_with_its_mode() {
+    fn overwrites_file_and_mode() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("task/0");
         let own = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());

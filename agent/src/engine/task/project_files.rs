@@ -1,4 +1,4 @@
-//! Writes what was beside a compose file for a task: it is the task's own, and nobody has it yet.
+//! Writes a task's private copy of its Compose project files, before any container can access it.
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
@@ -13,7 +13,7 @@ use shoal_proto::v1::file_entry::Content;
 use shoal_proto::v1::{FileEntry, FileTree};
 use shoal_runtime::IdRange;
 
-/// Makes the tree at a path, in the place of what an attempt before has left there.
+/// Writes the tree at `at`, replacing anything left by an earlier attempt.
 pub(super) fn write(tree: &FileTree, at: &Path, range: Option<IdRange>) -> io::Result<()> {
     match fs::symlink_metadata(at) {
         Ok(found) if found.is_dir() => remove_tree(at)?,
@@ -23,8 +23,8 @@ pub(super) fn write(tree: &FileTree, at: &Path, range: Option<IdRange>) -> io::R
     if let Some(folder) = at.parent() {
         DirBuilder::new().recursive(true).mode(0o711).create(folder)?;
     }
-    // Nothing is written by way of a link: those are made when all else is there. Folders get their rights and
-    // times last.
+    // Create symlinks after all other entries, so that nothing is written through one. Set
+    // directory modes and times last.
     let is_link = |entry: &&FileEntry| matches!(entry.content, Some(Content::Link(_)));
     let (links, others): (Vec<_>, Vec<_>) = tree.entries.iter().partition(is_link);
     for entry in &others {
@@ -54,18 +54,19 @@ pub(super) fn write(tree: &FileTree, at: &Path, range: Option<IdRange>) -> io::R
     Ok(())
 }
 
-/// No path leads out of the tree.
+/// Returns an entry's path under `at`, rejecting path traversal.
 fn place(at: &Path, entry: &FileEntry) -> io::Result<PathBuf> {
     let path = Path::new(OsStr::from_bytes(&entry.path));
     match path.components().all(|part| matches!(part, Component::Normal(_))) {
-        // `join` would add a slash, which a file's path can't have.
+        // `join` would add a trailing slash, which is invalid for a file.
         true if entry.path.is_empty() => Ok(at.to_owned()),
         true => Ok(at.join(path)),
-        false => Err(io::Error::new(io::ErrorKind::InvalidData, "a path leads out of the files")),
+        false => Err(io::Error::new(io::ErrorKind::InvalidData, "a path escapes the project directory")),
     }
 }
 
-/// As the host has them, so the container: the numbers are its own. One that it lacks is its root's.
+/// Sets an entry's owner so that the container sees the original IDs. IDs outside its user
+/// namespace map to its root.
 fn own(path: &Path, entry: &FileEntry, range: Option<IdRange>) -> io::Result<()> {
     let (uid, gid) = match range {
         None => (entry.uid, entry.gid),
@@ -97,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_is_written_as_it_was() {
+    fn preserves_modes_times_and_symlinks() {
         let folder = tempfile::tempdir().unwrap();
         let at = folder.path().join("task/0");
         let data = |text: &str| Some(Content::Data(text.into()));
@@ -108,7 +109,7 @@ mod tests {
             entry("b/run", 0o750, data("#!/bin/sh\n")),
         ];
         let tree = FileTree { entries };
-        // The second time there is something already.
+        // The second write replaces the first.
         for _ in 0..2 {
             write(&tree, &at, None).unwrap();
         }
@@ -122,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_container_has_left_may_be_of_any_depth() {
+    fn replaces_arbitrarily_deep_tree() {
         use rustix::fs::{Mode, OFlags, mkdirat, openat};
         let folder = tempfile::tempdir().unwrap();
         let (at, tree) =
@@ -139,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn no_path_leads_out_of_a_tree() {
+    fn rejects_path_traversal() {
         let folder = tempfile::tempdir().unwrap();
         for path in ["../x", "/x", "a/../../x"] {
             let tree = FileTree { entries: vec![entry("", 0o755, None), entry(path, 0o644, None)] };

@@ -1,6 +1,5 @@
-//! How a task's container is brought to its end, and what follows when somebody on its node does that. What becomes
-//! of the slot then is for the managers to say: they replace what has ended as its service's restart policy wants, and
-//! what was restarted in any case.
+//! Stops task containers, including manual stops and restarts on the node. The managers then
+//! replace a stopped task according to its restart policy, and always replace a restarted one.
 
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use super::container::made_of;
 use crate::engine::container;
 use crate::engine::node::Node;
 
-/// Stops the task's container; signal and grace time are its own unless others are given.
+/// Stops a task's container. `signal` and `grace` default to the container's settings.
 pub(super) async fn stop(node: &Node, task: &Task, signal: Option<i32>, grace: Option<Duration>) {
     let spec = task.spec.clone().unwrap_or_default().container.unwrap_or_default();
     let image = made_of(node, &task.id).await;
@@ -18,17 +17,18 @@ pub(super) async fn stop(node: &Node, task: &Task, signal: Option<i32>, grace: O
     let own = own.and_then(|own| own.stop_signal().clone());
     let signal = signal.unwrap_or_else(|| container::stop_signal(&spec, own.as_deref()));
     let ended = || async {
-        // One that can't be asked has ended, or is asked again.
+        // If waiting fails, the container has exited or is waited for again later.
         let _ = node.runtime.wait(&task.id).await;
     };
     let grace = grace.unwrap_or_else(|| container::grace(&spec));
     container::stop(node, &task.id, &spec.pre_stop, signal, grace, ended).await;
 }
 
-/// The same for somebody on the node; `again`: its slot is to have another.
+/// Stops a task's container at a user's request. With `again`, the slot always gets a replacement.
 ///
 /// # Errors
-/// It does not run.
+///
+/// Returns an error if the container is not running.
 pub(crate) async fn stop_by_hand(
     node: &Node,
     task: &Task,
@@ -38,8 +38,8 @@ pub(crate) async fn stop_by_hand(
     let Task { id, service_name, slot, .. } = task;
     if !container::may_run(node, id).await {
         return Err(format!(
-            "{service_name}.{slot} does not run; \"ctl service update --force {service_name}\" begins \
-             its service's tasks anew"
+            "{service_name}.{slot} is not running; use \"ctl service update --force \
+             {service_name}\" to recreate the service's tasks"
         ));
     }
     if again {

@@ -1,10 +1,10 @@
-//! What an attempt takes over from those before it in its slot. A task is one attempt and no more;
-//! what its container has written is its slot's: the next attempt on the same node goes on with it, as
-//! the same container does that Compose starts again.
+//! Reuses storage across the tasks of a slot. A task is a single attempt, but its data belongs to
+//! the slot: the next attempt on the same node continues with it, like a container that Compose
+//! restarts.
 //!
-//! What has ended therefore keeps its writable layer until its slot has gone on, also for `ctl cp`, and its
-//! volumes without a name until the managers have forgotten it. An attempt has them from before its
-//! container is made: whose they were, the managers see by its `lineage`.
+//! A finished task therefore keeps its writable layer, also for `ctl cp`, until it is superseded,
+//! and its anonymous volumes until it is unassigned. A new task takes them over before its
+//! container is created, and its `lineage` tells the managers whose data it has.
 
 use shoal_image::Image;
 use shoal_proto::v1::{Mount, MountType, Predecessor, Task, TaskState, TaskStatus};
@@ -12,25 +12,28 @@ use shoal_proto::v1::{Mount, MountType, Predecessor, Task, TaskState, TaskStatus
 use crate::engine::container;
 use crate::engine::node::Node;
 
-/// Of a task that has had no container.
+/// Lineage of a task that never had a container.
 const NO_LINEAGE: u64 = 0;
 
-/// What a task begins with.
+/// The storage that a task starts with.
 pub(super) struct Inheritance {
-    /// As [`TaskStatus::lineage`].
+    /// See [`TaskStatus::lineage`].
     pub(super) lineage: u64,
 
-    /// As [`TaskStatus::has_anonymous_volumes`].
+    /// See [`TaskStatus::has_anonymous_volumes`].
     pub(super) has_anonymous_volumes: bool,
-    /// A task before it has run with such volumes here.
+    /// Whether a predecessor ran with anonymous volumes on this node.
     pub(super) were_volumes_used: bool,
 }
 
-/// Hands over the files of the first lineage that is here and that nobody is writing to. Others stay as they are: the slot
-/// may go back to them. Who starts beside another has that one's volumes too, as it has those with a name.
+/// Takes over the storage of the first local lineage that has no running task. Other lineages are
+/// kept for a rollback. A start-first task shares its predecessor's anonymous volumes, as it does
+/// named ones.
 ///
 /// # Errors
-/// Something is there and can't be handed over: an attempt without it would seem to have lost it.
+///
+/// Returns an error if existing storage cannot be transferred, because starting without it would
+/// look like data loss.
 pub(super) async fn take_over(
     node: &Node,
     task: &Task,
@@ -42,14 +45,14 @@ pub(super) async fn take_over(
     let is_free = |lineage: &u64| {
         let mut own = here.iter().filter(|(_, status)| status.lineage == *lineage);
         own.all(|(one, status)| match status.state() {
-            // It was told to make way.
+            // The task was shut down to be replaced.
             TaskState::Shutdown => true,
             state => state.is_terminal() && !one.beside,
         })
     };
     let lineages = here.iter().map(|(_, status)| status.lineage);
     let lineage = lineages.filter(|lineage| *lineage != NO_LINEAGE).find(is_free);
-    // One without may have been cut off while it took them over.
+    // A task without a lineage may have been interrupted while taking over the storage.
     let gives = |status: &TaskStatus| {
         status.state().is_terminal() && [lineage, Some(NO_LINEAGE)].contains(&Some(status.lineage))
     };
@@ -63,7 +66,7 @@ pub(super) async fn take_over(
         let handed_over =
             tokio::task::spawn_blocking(move || volumes.volumes.hand_over(&from, &to)).await;
         let handed_over = handed_over.map_err(std::io::Error::from).flatten();
-        handed_over.map_err(|error| format!("the volumes of {older}: {error}"))?;
+        handed_over.map_err(|error| format!("cannot take over the volumes of task {older}: {error}"))?;
     }
     let mounts = container::wanted(&super::described(node, task)?, &image.config)?;
     let has_anonymous_volumes =
@@ -71,7 +74,7 @@ pub(super) async fn take_over(
     set_aside(node, task, mounts).await?;
     let mut goes_on = false;
     for older in &ended {
-        let files = |error| format!("the files of {}: {error}", older.task_id);
+        let files = |error| format!("cannot take over the writable layer of task {}: {error}", older.task_id);
         if older.same_spec && !goes_on {
             goes_on = node
                 .images
@@ -79,7 +82,7 @@ pub(super) async fn take_over(
                 .await
                 .map_err(files)?;
         }
-        // Of another spec or image, or older still.
+        // Remove layers that are older or belong to another spec or image.
         container::remove_layer(node, &older.task_id).await.map_err(files)?;
     }
     let own = task.meta.map_or(NO_LINEAGE, |meta| meta.created_version);
@@ -87,7 +90,7 @@ pub(super) async fn take_over(
     Ok(Inheritance { lineage: lineage.unwrap_or(own), has_anonymous_volumes, were_volumes_used })
 }
 
-/// Marks the volumes that a task only keeps for a rollback: its own spec and image have no place for them.
+/// Marks the inherited volumes that the task does not mount and keeps only for a rollback.
 async fn set_aside(node: &Node, task: &Task, mounts: Vec<Mount>) -> Result<(), String> {
     let (node, id) = (node.clone(), task.id.clone());
     let marked = tokio::task::spawn_blocking(move || {
@@ -96,10 +99,11 @@ async fn set_aside(node: &Node, task: &Task, mounts: Vec<Mount>) -> Result<(), S
         node.volumes.set_aside(&id, &mounted.collect::<Vec<_>>())
     });
     let marked = marked.await.map_err(std::io::Error::from).flatten();
-    marked.map_err(|error| format!("the volumes of earlier tasks: {error}"))
+    marked.map_err(|error| format!("cannot update the volumes inherited from earlier tasks: {error}"))
 }
 
-/// The last that has gone on with the slot's files here while this one got ready, of which that was not told.
+/// Returns the latest task that used the slot's storage while this task was preparing, and so is
+/// not among its predecessors.
 fn stand_in(node: &Node, task: &Task) -> Option<String> {
     if task.predecessors.is_empty() {
         return None;
@@ -113,7 +117,7 @@ fn stand_in(node: &Node, task: &Task) -> Option<String> {
     super::all(node).into_iter().filter(is_later).max_by_key(made).map(|one| one.id)
 }
 
-/// Whether the task is of a job, and another of its slot and run has ended well on this node.
+/// Returns whether this is a job retry whose slot and iteration already completed on this node.
 pub(super) fn is_done_here(node: &Node, task: &Task) -> bool {
     let is_complete = |one: &Task| {
         node.statuses.status(&one.id).is_some_and(|status| status.state() == TaskState::Complete)
@@ -127,22 +131,23 @@ pub(super) fn is_same_slot(one: &Task, other: &Task) -> bool {
         == (&other.service_id, other.slot, other.job_iteration)
 }
 
-/// When a task was made, in the order of the managers' log.
+/// Returns the store version at which a task was created.
 pub(super) fn made(task: &Task) -> u64 {
     task.meta.map_or(0, |meta| meta.created_version)
 }
 
-/// Takes the writable layer away of one that has ended, where it is to be removed.
+/// Removes a finished task's writable layer if its desired state is `Remove`.
 pub(super) async fn leave(node: &Node, task: &Task, desired: TaskState) {
     if desired < TaskState::Remove {
         return;
     }
     if let Err(error) = container::remove_layer(node, &task.id).await {
-        tracing::warn!(task.id = task.id, %error, "can't take away the writable layer");
+        tracing::warn!(task.id = task.id, %error, "cannot remove the writable layer");
     }
 }
 
-/// What the managers want of a task, for its container: that of a spent one is to be removed.
+/// Returns a task's effective desired state, which is `Remove` once its storage has been
+/// superseded.
 pub(super) fn desired(task: &Task) -> TaskState {
     if task.spent { TaskState::Remove } else { task.desired_state() }
 }

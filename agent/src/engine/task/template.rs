@@ -1,4 +1,4 @@
-//! Placeholders in what a task is described with (`{{.Task.Slot}}`), which its node fills in.
+//! Expands templates such as `{{.Task.Slot}}` in a task's spec.
 
 use shoal_proto::spec::template::{Facts, expand, is_meant};
 use shoal_proto::v1::{ContainerSpec, MountType, PayloadKind, Task};
@@ -6,8 +6,8 @@ use shoal_proto::v1::{ContainerSpec, MountType, PayloadKind, Task};
 use super::{assignments, volumes_from};
 use crate::engine::node::Node;
 
-/// Fills in the placeholders of the task's own settings: variables, host name, sources of mounts. Adds the mounts that
-/// only its node knows.
+/// Expands templates in the task's environment, hostname and mount sources, and adds its
+/// `volumes_from` mounts.
 pub(crate) fn fill_in(node: &Node, task: &mut Task) -> Result<(), String> {
     let written = task.clone();
     let facts = TaskFacts { node, task: &written, payload: None };
@@ -22,7 +22,7 @@ pub(crate) fn fill_in(node: &Node, task: &mut Task) -> Result<(), String> {
 
 fn fill_in_settings(container: &mut ContainerSpec, facts: &impl Facts) -> Result<(), String> {
     for variable in &mut container.env {
-        // Its name is as written.
+        // Variable names are not expanded.
         if let Some((name, value)) = variable.split_once('=').filter(|(_, value)| is_meant(value)) {
             let value =
                 expand(value, facts).map_err(|error| format!("variable {name}: {error}"))?;
@@ -41,21 +41,21 @@ fn fill_in_settings(container: &mut ContainerSpec, facts: &impl Facts) -> Result
     Ok(())
 }
 
-/// The host name that the task's container has.
+/// Returns the task's hostname with templates expanded.
 pub(super) fn hostname(node: &Node, task: &Task) -> String {
     let written = assignments::hostname(task);
-    // With a placeholder that means nothing the task is not started.
+    // A task with an invalid template is never started.
     expand(&written, &TaskFacts { node, task, payload: None }).unwrap_or(written)
 }
 
-/// The text of a secret or config that the task has, by its name.
+/// Callback that returns the text of one of the task's secrets or configs by name.
 pub(super) type Lookup<'a> = &'a dyn Fn(PayloadKind, &str) -> Result<String, String>;
 
-/// What is known of a task and its node.
+/// Template context for a task on this node.
 pub(super) struct TaskFacts<'a> {
     pub(super) node: &'a Node,
     pub(super) task: &'a Task,
-    /// In secrets and configs, which may have others in them, and not in the task's own settings.
+    /// Lookup for other payloads. Available only when expanding secrets and configs.
     pub(super) payload: Option<Lookup<'a>>,
 }
 
@@ -69,7 +69,7 @@ impl Facts for TaskFacts<'_> {
             ".Service.ID" => service_id.clone(),
             ".Service.Name" => service_name.clone(),
             ".Node.ID" => self.node.id.to_string(),
-            // As `ctl node ls` and `node.hostname` have it.
+            // Use the node name, matching `ctl node ls` and `node.hostname`.
             ".Node.Hostname" => self.node.name.clone(),
             ".Node.Platform.OS" => platform().os,
             ".Node.Platform.Architecture" => platform().architecture,
@@ -82,7 +82,7 @@ impl Facts for TaskFacts<'_> {
 
     fn call(&self, function: &str, argument: &str) -> Result<String, String> {
         let payload =
-            self.payload.ok_or_else(|| format!("{function} is for secrets and configs alone"))?;
+            self.payload.ok_or_else(|| format!("{function} can be used only in secrets and configs"))?;
         match function {
             "env" => Ok(self.variable(argument)),
             "secret" => payload(PayloadKind::Secret, argument),
@@ -92,7 +92,7 @@ impl Facts for TaskFacts<'_> {
 }
 
 impl TaskFacts<'_> {
-    /// Empty where the task has none of that name.
+    /// Returns the value of a task's environment variable, or an empty string if it is unset.
     fn variable(&self, name: &str) -> String {
         let container = self.task.spec.as_ref().and_then(|spec| spec.container.as_ref());
         let env = container.map(|container| container.env.as_slice()).unwrap_or_default();
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn values_the_host_name_and_sources_are_filled_in_and_nothing_else() {
+    fn expands_only_env_values_hostname_and_mount_sources() {
         let slot = "x-{{.Task.Slot}}".to_owned();
         let mount = |kind: MountType| Mount {
             r#type: kind.into(),
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn templates_of_programs_stay_as_they_are() {
+    fn preserves_application_templates() {
         let env = ["A={{range .}}{{.Message}}{{end}}", "B=x{{y"].map(str::to_owned).to_vec();
         let mut container = ContainerSpec { env: env.clone(), ..ContainerSpec::default() };
         fill_in_settings(&mut container, &Example).unwrap();
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_placeholder_that_means_nothing_is_told_with_its_place() {
+    fn invalid_template_error_names_field() {
         let wrong = "{{.Task.Colour}}".to_owned();
         let of =
             |mut container: ContainerSpec| fill_in_settings(&mut container, &Example).unwrap_err();

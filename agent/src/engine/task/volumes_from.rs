@@ -1,5 +1,4 @@
-//! Volumes without a name that a task has of other services' (`volumes_from`). The managers see to it that it runs
-//! beside them.
+//! Mounts other services' anonymous volumes (`volumes_from`). The managers co-locate the tasks.
 
 use std::path::Path;
 
@@ -9,10 +8,12 @@ use super::storage_reuse::made;
 use crate::engine::container::{clean, payloads};
 use crate::engine::node::Node;
 
-/// Mounts them at the places that they have there, where nothing else is mounted.
+/// Adds the other services' anonymous volumes at their original targets, unless something is
+/// already mounted there.
 ///
 /// # Errors
-/// It can't be told which there are.
+///
+/// Returns an error if the volumes cannot be listed.
 pub(super) fn mount(node: &Node, task: &Task, container: &mut ContainerSpec) -> Result<(), String> {
     let Some(spec) = task.spec.as_ref().filter(|spec| !spec.volumes_from.is_empty()) else {
         return Ok(());
@@ -20,10 +21,10 @@ pub(super) fn mount(node: &Node, task: &Task, container: &mut ContainerSpec) -> 
     let here = super::all(node);
     for from in &spec.volumes_from {
         let Some(owner) = owner(node, &here, task, &from.service) else { continue };
-        let failed = |error| format!("the volumes of {}: {error}", from.service);
+        let failed = |error| format!("cannot list the volumes of {}: {error}", from.service);
         for (source, target) in node.volumes.own(&owner.id).map_err(failed)? {
             let is_there = |mount: &Mount| clean(Path::new(&mount.target)) == Path::new(&target);
-            // A folder of the project's may have come as one of those.
+            // A project directory may be injected at this target as a payload.
             let is_given = payloads::targets(container).any(|given| given == Path::new(&target));
             if is_given || container.mounts.iter().any(is_there) {
                 continue;
@@ -35,7 +36,7 @@ pub(super) fn mount(node: &Node, task: &Task, container: &mut ContainerSpec) -> 
                 source,
                 target,
                 read_only,
-                // It is as its owner has it, and goes with that.
+                // Use the volume as it is, and remove it like its owner would.
                 no_copy: true,
                 external: true,
                 taken_over: true,
@@ -46,8 +47,8 @@ pub(super) fn mount(node: &Node, task: &Task, container: &mut ContainerSpec) -> 
     Ok(())
 }
 
-/// The service beside whose container the managers have put the task, and which has none here any more: without its
-/// volumes the task would begin with empty folders.
+/// Returns a `volumes_from` service that no longer has a container on this node. Without its
+/// volumes, the task would start with empty directories.
 pub(super) fn absent<'a>(node: &Node, task: &'a Task) -> Option<&'a str> {
     let here = super::all(node);
     let spec = task.spec.as_ref()?;
@@ -58,8 +59,8 @@ pub(super) fn absent<'a>(node: &Node, task: &'a Task) -> Option<&'a str> {
     })
 }
 
-/// Who has the files of the task that the managers have chosen: that one, or one after it in its slot; where those are not
-/// here, the slot's last with a container. None where the service was to have no task.
+/// Returns the task that now holds the storage of the co-located task: that task or its successor,
+/// or else the slot's latest task with a container. Returns `None` if the service has no task.
 fn owner<'a>(node: &Node, here: &'a [Task], task: &Task, service: &str) -> Option<&'a Task> {
     let chosen = task.companions.iter().find(|one| one.service == service)?;
     let lineage = |id: &str| {

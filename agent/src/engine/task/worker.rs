@@ -1,5 +1,5 @@
-//! One task's way: accepted, preparing, ready, starting, running, and one of the ends. What it
-//! reports is also on disk, so that an agent that starts anew knows how far the task was.
+//! Drives a task through its states: accepted, preparing, ready, starting, running and a terminal
+//! state. Each status is also saved, so that a restarted agent can resume the task.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -17,29 +17,31 @@ use super::{cleanup, container, fencing, orphaned, storage_reuse};
 use crate::engine::container::{UNKNOWN_END, health, hook};
 use crate::engine::node::{Node, port, shorten};
 
-/// For the managers to hear that a job was done while this node was out of their reach.
+/// How long a job retry waits for the managers to learn that the job completed while this node was
+/// unreachable.
 const HEARD: Duration = Duration::from_secs(30);
 
-/// Why a task ends before its container does.
+/// The reason that a task did not reach supervision.
 pub(super) enum Refusal {
-    /// It can't be started: [`TaskState::Rejected`].
+    /// The task cannot be started: [`TaskState::Rejected`].
     Rejected(String),
-    /// It was started and failed: [`TaskState::Failed`], with Docker's exit code.
+    /// The task failed while starting: [`TaskState::Failed`], with Docker's exit code.
     Failed(String, i32),
-    /// It is no longer wanted.
+    /// The task was shut down.
     Unwanted,
 }
 
-/// How a container that ran came to its end.
+/// The reason that a running container stopped.
 enum End {
     Exited(Option<ExitStatus>),
     Unwanted,
     Unhealthy(String),
-    /// A port that the node had picked for it is somebody else's by now; says whose.
+    /// A service has published one of the task's automatically allocated ports. Holds the error
+    /// message.
     Overtaken(String),
 }
 
-/// Takes the task from where it is to its end.
+/// Drives a task from its saved state to a terminal state.
 pub(super) async fn run(
     node: Node,
     task: Task,
@@ -50,18 +52,18 @@ pub(super) async fn run(
     let status = node.statuses.status(&task.id).unwrap_or_default();
     let mut worker = Worker { node, task, networks, desired, overtaken, status };
     if worker.status.state().is_terminal() {
-        // Over before this agent began: the manager may not have heard.
+        // The task finished before this agent started, but the manager may not know yet.
         worker.node.reports.put(&worker.task.id, worker.status.clone());
         return;
     }
-    // Whatever it is at: its hooks and its stop may take longer than a lease.
+    // Renew the lease in every state, because hooks and stopping can outlast it.
     let (node, id, is_fenced) = (worker.node.clone(), worker.task.id.clone(), worker.is_fenced());
     let outcome = tokio::select! {
         outcome = worker.live() => outcome,
         never = fencing::follow(&node, &id), if is_fenced => match never {},
     };
     worker.finish(outcome).await;
-    // No manager may be in reach to hear of it.
+    // Make the final status durable, because no manager may be reachable.
     container::keep_for_good(node, id);
 }
 
@@ -131,9 +133,9 @@ impl Worker {
     }
 
     fn keep(&self) {
-        // Without its status on disk, an agent that restarts would start the task anew.
+        // Without a saved status, a restarted agent would run the task again.
         if let Err(error) = self.node.statuses.save_status(&self.task.id, &self.status) {
-            tracing::warn!(task.id = self.task.id, %error, "can't keep the status on disk");
+            tracing::warn!(task.id = self.task.id, %error, "cannot save the task's status");
         }
     }
 
@@ -142,7 +144,7 @@ impl Worker {
     }
 
     async fn until_unwanted(desired: &mut watch::Receiver<TaskState>) {
-        // Without a sender nobody will ever want it to stop.
+        // If the sender is gone, no shutdown can be requested.
         if desired.wait_for(|state| *state > TaskState::Running).await.is_err() {
             std::future::pending::<()>().await;
         }
@@ -163,7 +165,7 @@ impl Worker {
         if *self.desired.borrow() > TaskState::Running {
             return Err(Refusal::Unwanted);
         }
-        // What a crash has left of an earlier try.
+        // Clean up after an attempt that a crash interrupted.
         cleanup::release(&self.node, &self.task.id).await;
         self.report(TaskState::Accepted, "accepted");
         let image = self.spec().image;
@@ -183,7 +185,7 @@ impl Worker {
         match go.map(|state| *state) {
             Ok(TaskState::Running) => {}
             Ok(_) => return Err(Refusal::Unwanted),
-            // The agent ends: the next one goes on from here.
+            // The agent is stopping. The task resumes from here after a restart.
             Err(_) => std::future::pending().await,
         }
         tokio::select! {
@@ -195,22 +197,22 @@ impl Worker {
         {
             return Err(Refusal::Unwanted);
         }
-        // Before it counts as started, as an agent that starts anew would take it for lost.
+        // Wait before entering `Starting`, in which a restarted agent would consider the task lost.
         self.until_on_disk().await?;
-        // On disk before it starts: they stay its own when the agent starts anew.
+        // Save the ports before starting, so that the task keeps them across an agent restart.
         self.status.ports = container::pick_ports(&self.node, &self.task).await?;
         self.report(TaskState::Starting, "starting");
         self.until_on_disk().await?;
         let taken_over = storage_reuse::take_over(&self.node, &self.task, &prepared).await;
         let inherited = taken_over.map_err(Refusal::Rejected)?;
-        // From here on the files are this one's, whatever becomes of it.
+        // From here on this task owns the storage, even if it fails.
         self.status.lineage = inherited.lineage;
         self.status.has_anonymous_volumes = inherited.has_anonymous_volumes;
         self.status.container_id.clone_from(&self.task.id);
         self.keep();
         let pid =
             container::start(&self.node, &self.task, &self.networks, prepared, &self.desired).await;
-        // Those that nobody has written to keep no slot on a node that can't start it.
+        // Unused volumes must not pin the slot to a node that cannot start it.
         self.status.has_anonymous_volumes &= pid.is_ok() || inherited.were_volumes_used;
         self.status.pid = pid?;
         let started_at = SystemTime::now();
@@ -220,7 +222,8 @@ impl Worker {
         }
     }
 
-    /// The files of a task that the disk does not tell of are taken for what a crash has left.
+    /// Waits until the task's state is on disk. Its files would otherwise be garbage collected
+    /// after a reboot.
     async fn until_on_disk(&mut self) -> Result<(), Refusal> {
         if self.node.statuses.is_on_disk() {
             return Ok(());
@@ -228,7 +231,7 @@ impl Worker {
         self.report_activity(
             self.status.state(),
             TaskActivity::AwaitingDiskSpace,
-            "waits for room on the node's disk",
+            "waiting for free space on the node's disk",
         );
         let mut desired = self.desired.clone();
         tokio::select! {
@@ -237,8 +240,8 @@ impl Worker {
         }
     }
 
-    /// Runs what is to be run once it has started, before it counts as running. Its end, where it is not
-    /// wanted any more meanwhile.
+    /// Runs the post-start hooks before the task counts as running. Returns the stop reason if it
+    /// is shut down meanwhile.
     async fn post_start(&mut self) -> Result<Option<End>, Refusal> {
         let hooks = self.spec().post_start;
         if hooks.is_empty() {
@@ -267,28 +270,28 @@ impl Worker {
                 stop(&self.node, &self.task, None, None).await;
                 Err(Refusal::Failed(error, 1))
             }
-            // Its own end tells more than that a hook has not outlived it.
+            // The container's own exit is more informative than the resulting hook failure.
             _ => Ok(None),
         }
     }
 
-    /// Goes on with a container that an agent before this one has started.
+    /// Resumes supervising a container that a previous agent started.
     async fn resume(&mut self) -> Result<End, Refusal> {
         match self.state().await {
             Ok(ContainerState::Running { pid, started_at }) => {
                 self.status.pid = pid;
-                // A commit that was cut off has left it so.
+                // An interrupted commit may have left the container paused.
                 if self.node.runtime.is_paused(&self.task.id)
                     && let Err(error) = self.node.runtime.pause(&self.task.id, false)
                 {
-                    tracing::warn!(task.id = self.task.id, %error, "it stays paused");
+                    tracing::warn!(task.id = self.task.id, %error, "cannot unpause the container");
                 }
                 let mut ports = container::ports(&self.task);
                 ports.extend(self.status.ports.iter().filter_map(port));
                 if let Err(error) = self.node.network.claim_ports(&self.task.id, &ports).await {
-                    tracing::warn!(task.id = self.task.id, %error, "a port of a running task");
+                    tracing::warn!(task.id = self.task.id, %error, "cannot reopen the task's published ports");
                 }
-                // How far they had come nobody knows.
+                // Rerun interrupted hooks, since their progress is unknown.
                 let is_cut_off = self.status.activity() == TaskActivity::PostStartHooks;
                 if is_cut_off && let Some(end) = self.post_start().await? {
                     return Ok(end);
@@ -297,7 +300,7 @@ impl Worker {
             }
             Ok(ContainerState::Exited(exit)) => Ok(End::Exited(Some(exit))),
             Ok(ContainerState::Created { .. }) => Err(Refusal::Failed(
-                "the agent ended while the container was being started".to_owned(),
+                "the agent stopped while the container was starting".to_owned(),
                 137,
             )),
             Ok(ContainerState::Dead) | Err(RuntimeError::Missing(_)) => Ok(End::Exited(None)),
@@ -305,14 +308,14 @@ impl Worker {
         }
     }
 
-    /// What its container does, once that is known: on a busy host its shim may not answer for long.
+    /// Returns the container's state, retrying while its shim is unresponsive, as on a busy host.
     async fn state(&self) -> Result<ContainerState, RuntimeError> {
         loop {
             match crate::engine::container::state(&self.node, &self.task.id).await {
                 Err(error @ RuntimeError::Shim { .. }) => {
-                    tracing::warn!(task.id = self.task.id, %error, "its state is not known yet");
+                    tracing::warn!(task.id = self.task.id, %error, "cannot query the container's state; retrying");
                     if *self.desired.borrow() > TaskState::Running {
-                        // It need not be: this ends it, and a shim that hangs too.
+                        // The state no longer matters. Stopping also kills a hung shim.
                         stop(&self.node, &self.task, None, None).await;
                     }
                 }
@@ -321,20 +324,20 @@ impl Worker {
         }
     }
 
-    /// Until the container, which runs since then, ends, is not wanted, or turns out ill.
+    /// Supervises the container until it exits, is shut down, becomes unhealthy or loses a port.
     async fn supervise(&mut self, started_at: SystemTime) -> Result<End, Refusal> {
         let image = container::made_of(&self.node, &self.task.id).await;
         let image = image.as_ref().and_then(|image| image.health_check.as_ref());
         let check = health::Check::of(&self.spec(), image);
         match &check {
-            // An agent before this one has seen it come up: it has been running since then.
+            // A previous agent already reported it as running, so keep that timestamp.
             _ if self.status.state() == TaskState::Running => self.publish(),
             None => {
                 self.report_since(started_at, TaskState::Running, TaskActivity::None, "running")
             }
             Some(_) => {
                 self.status.set_health(Health::Starting);
-                let message = "waits for its first health check";
+                let message = "waiting for its first health check";
                 self.report_since(
                     started_at,
                     TaskState::Starting,
@@ -360,7 +363,7 @@ impl Worker {
                 () = Self::until_unwanted(&mut desired) => break End::Unwanted,
                 by = &mut overtaken => break End::Overtaken(by),
                 Some(verdict) = inbox.recv() => match verdict {
-                    // One that was healthy before this agent began is running, since then.
+                    // Keep the timestamp of a task that was healthy before the agent restarted.
                     health::Verdict::Healthy if self.status.state() == TaskState::Running => {
                         self.status.set_health(Health::Healthy);
                         self.publish();
@@ -375,8 +378,8 @@ impl Worker {
                         self.publish();
                     }
                     health::Verdict::Unhealthy(output) => {
-                        // One that never was healthy ends as what it was: managers know by that that it
-                        // has not come up.
+                        // Leave the health of a task that never became healthy unchanged, so that
+                        // the managers can tell that it never came up.
                         if self.status.state() == TaskState::Running {
                             self.status.set_health(Health::Unhealthy);
                         }
@@ -404,12 +407,13 @@ impl Worker {
         self.is_fenced() && killed && self.node.lease.has_run_out()
     }
 
-    /// Takes apart what the container had, then reports the end: its address is free from then on. It
-    /// is on disk before: nothing else tells an agent that starts anew how it ended.
+    /// Saves the final status, releases the container's resources, and then reports the status,
+    /// which frees its address. Saving comes first because the exit status is otherwise lost if the
+    /// agent restarts.
     async fn finish(&mut self, outcome: Result<End, Refusal>) {
         let exit = match &outcome {
             Ok(End::Exited(exit)) => *exit,
-            // How it took the signal.
+            // Collect the exit status of the stopped container.
             Ok(End::Unwanted | End::Unhealthy(_) | End::Overtaken(_)) => {
                 self.node.runtime.wait(&self.task.id).await.unwrap_or_default()
             }
@@ -428,9 +432,9 @@ impl Worker {
                 (TaskState::Shutdown, "shut down", String::new())
             }
             Ok(End::Exited(_)) if unwanted => (TaskState::Shutdown, "shut down", String::new()),
-            // Without a word of the managers: its slot gets another.
+            // A shutdown that the managers did not request makes them replace the task.
             Ok(End::Exited(_)) if restarted => {
-                (TaskState::Shutdown, "restarted by hand", String::new())
+                (TaskState::Shutdown, "restarted manually", String::new())
             }
             Ok(End::Exited(Some(exit))) if exit.code == 0 => {
                 (TaskState::Complete, "finished", String::new())
@@ -438,7 +442,7 @@ impl Worker {
             Ok(End::Exited(Some(exit))) if self.is_fenced_off(exit) => (
                 TaskState::Failed,
                 "failed",
-                "no manager was reached for longer than the fencing lease".to_owned(),
+                "the fencing lease expired because no manager was reachable".to_owned(),
             ),
             Ok(End::Exited(exit)) => (TaskState::Failed, "failed", describe(exit)),
             Ok(End::Unhealthy(output)) => {

@@ -1,5 +1,5 @@
-//! Images that others are made of. A Dockerfile names them as all others: who builds one of them here means that, and
-//! not what a registry has under the name, or the node from before.
+//! Orders builds by their base images. If a Dockerfile references an image that another job builds,
+//! it uses that result instead of an older local or registry image.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::env::consts::ARCH;
@@ -10,7 +10,7 @@ use shoal_proto::v1::Platform;
 
 use super::Job;
 
-/// Lets jobs wait for those that make what their Dockerfiles name.
+/// Makes each job depend on the jobs that build the images its Dockerfile references.
 pub(super) fn find<C>(jobs: &mut [Job<C>]) {
     let makers: BTreeMap<String, usize> = jobs
         .iter()
@@ -20,7 +20,7 @@ pub(super) fn find<C>(jobs: &mut [Job<C>]) {
     for number in 0..jobs.len() {
         for name in named(&jobs[number]) {
             let Some(&maker) = makers.get(&image_name::tagged(&name)) else { continue };
-            // Two that name each other have both been there before.
+            // Do not create a cycle. Images that reference each other must already exist.
             if maker != number && !needs(jobs, maker, number) {
                 jobs[number].needs.entry(name).or_insert(maker);
             }
@@ -28,7 +28,7 @@ pub(super) fn find<C>(jobs: &mut [Job<C>]) {
     }
 }
 
-/// Whether one waits for another, perhaps by way of others.
+/// Returns whether job `one` depends on job `other`, directly or transitively.
 fn needs<C>(jobs: &[Job<C>], one: usize, other: usize) -> bool {
     let (mut seen, mut next) = (BTreeSet::new(), vec![one]);
     while let Some(job) = next.pop() {
@@ -37,7 +37,8 @@ fn needs<C>(jobs: &[Job<C>], one: usize, other: usize) -> bool {
     seen.contains(&other)
 }
 
-/// Images that the Dockerfile needs for its target. What is wrong with it is for the agent to say.
+/// Returns the images that the Dockerfile's target needs. Errors are ignored because the agent
+/// reports them.
 fn named<C>(job: &Job<C>) -> BTreeSet<String> {
     let spec = &job.spec;
     let Some(text) = &spec.dockerfile else { return BTreeSet::new() };
@@ -86,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_is_built_before_those_that_are_made_of_it() {
+    fn base_images_are_built_first() {
         let mut jobs = [
             job("cleanup", "ARG BASE\nFROM $BASE\nCOPY --from=tools:latest /x /\n"),
             job("app", "FROM busybox\n"),

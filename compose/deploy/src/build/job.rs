@@ -18,13 +18,13 @@ pub trait BuildContext: Clone {
 /// An image to be built.
 #[derive(Debug, Clone)]
 pub struct Job<C> {
-    /// What its steps are told apart by, where there are several; else empty.
+    /// Label for this job's steps. Empty if there is only one job.
     pub name: String,
-    /// All but the contexts, and where the result goes.
+    /// Build spec, without the contexts and the output.
     pub spec: BuildSpec,
     /// The contexts by name. The main context's name is empty.
     pub contexts: BTreeMap<String, C>,
-    /// Contexts that are images which other jobs make: by name, the number of the job.
+    /// Maps a context name to the index of the job whose image provides it.
     pub needs: BTreeMap<String, usize>,
 }
 
@@ -75,7 +75,7 @@ pub fn jobs<S: ProjectSource>(
         }
     }
     bases::find(&mut jobs);
-    // One alone needs no name.
+    // A lone job needs no label.
     if let [job] = &mut jobs[..] {
         job.name.clear();
     }

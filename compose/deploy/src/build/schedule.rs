@@ -9,7 +9,7 @@ use tokio::task::{JoinError, JoinSet};
 
 use super::{BuildContext, Job};
 
-/// News that nobody has shown yet.
+/// Capacity of the progress event channel.
 const BACKLOG: usize = 256;
 
 /// Sends a build's progress, tagged with the index of its job.
@@ -27,7 +27,7 @@ pub enum BuildError<E> {
         error: E,
     },
     /// Jobs depend on each other in a cycle.
-    #[error("images are made of each other: {}", .names.join(", "))]
+    #[error("build dependency cycle detected: {}", .names.join(", "))]
     Cycle {
         /// The names of the jobs that could not start.
         names: Vec<String>,
@@ -89,7 +89,7 @@ fn is_ready<C>(job: &Job<C>, made: &[Option<BuildDone>]) -> bool {
     job.needs.values().all(|other| made.get(*other).is_some_and(Option::is_some))
 }
 
-/// With what it needs of others.
+/// Returns a copy of `job` with its dependencies resolved to the built images.
 fn with_images<C: BuildContext>(
     job: &Job<C>,
     jobs: &[Job<C>],

@@ -19,7 +19,7 @@ services:
 ";
 
 #[test]
-fn services_that_are_asked_for_come_with_what_they_are_made_of() {
+fn selection_includes_base_images() {
     let stack = load(&MemoryProject::new(FILE), None).unwrap();
     let names = |services: &[&str], with_dependencies| -> String {
         let services: Vec<String> = services.iter().map(|name| (*name).to_owned()).collect();
@@ -34,7 +34,7 @@ fn services_that_are_asked_for_come_with_what_they_are_made_of() {
 }
 
 #[test]
-fn an_image_is_built_once_and_all_who_run_it_have_its_digest() {
+fn shared_image_is_built_once_and_pinned_everywhere() {
     let source = MemoryProject::new(FILE);
     let mut stack = load(&source, None).unwrap();
     let builds = chosen(&stack, &[], false).unwrap();
@@ -60,7 +60,7 @@ fn an_image_is_built_once_and_all_who_run_it_have_its_digest() {
 }
 
 #[test]
-fn platforms_that_no_node_has_are_not_built_for() {
+fn skips_platforms_without_nodes() {
     let of = |names: &[&str]| -> Vec<Platform> {
         let one = |name: &&str| {
             Platform::from(name.parse::<shoal_proto::spec::platform::Platform>().unwrap())

@@ -1,16 +1,17 @@
-//! What makes shells ask.
+//! Shell scripts that delegate completion to `ctl complete`.
 
 use std::io::{self, Write as _};
 
 use clap::{Args, ValueEnum};
 
-/// Print what completes ctl's commands, options and names in a shell.
+/// Generate a shell completion script.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Packages bring it along. Without one:\n  ctl completion bash >/etc/bash_completion.d/ctl"
+    after_help = "The packages include completion scripts. To install one manually:\n  ctl completion \
+         bash >/etc/bash_completion.d/ctl"
 )]
 pub(crate) struct Completion {
-    /// The shell
+    /// Shell to generate the script for
     #[arg(value_enum)]
     shell: Shell,
 }
@@ -22,8 +23,8 @@ enum Shell {
     Fish,
 }
 
-/// Where bash takes a colon for the end of a word, what stands before it is there already. In all shells what ends with
-/// a colon or an equals sign goes on there, without a blank; fish knows that itself.
+/// Bash completion script. Bash splits words at colons, so the already typed prefix is trimmed. As
+/// in the other shells, no space is added after a completion that ends in `:` or `=`.
 const BASH: &str = r#"_ctl() {
     local cur=${COMP_WORDS[COMP_CWORD]} words=("${COMP_WORDS[@]:1:COMP_CWORD}")
     if declare -F _get_comp_words_by_ref >/dev/null; then

@@ -1,4 +1,4 @@
-//! What builds have left for the next ones: `ctl builder du` and `ctl build prune`.
+//! Build cache commands: `ctl builder du` and `ctl build prune`.
 
 use std::process::ExitCode;
 
@@ -14,35 +14,36 @@ use crate::ui::confirm::confirm;
 use crate::ui::listing::{Format, Row, Table};
 use crate::ui::{output, time};
 
-/// How it is shown.
+/// Options for `ctl builder du`.
 #[derive(Debug, Args)]
 pub(crate) struct Du {
     #[command(flatten)]
     ids: Ids,
-    /// Don't cut what a step was
+    /// Do not truncate output
     #[arg(long, alias = "verbose")]
     no_trunc: bool,
 }
 
-/// What goes.
+/// Options for `ctl builder prune`.
 #[derive(Debug, Args)]
 pub(crate) struct Prune {
-    /// Also what was used lately, and the folders of cache mounts
+    /// Also remove recently used entries and cache mounts
     #[arg(short, long)]
     all: bool,
-    /// Only what was not used since: until=24h
+    /// Only remove entries unused since a given time (e.g. "until=24h")
     #[arg(long, value_name = "FILTER", value_parser = until)]
     filter: Option<Timestamp>,
-    /// Leave so much of it: 10GB
+    /// Amount of cache to keep (e.g. "10GB")
     #[arg(long, aliases = ["keep-storage", "max-used-space"], value_name = "SIZE", default_value = "0")]
     reserved_space: ByteSize,
-    /// Don't ask
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     force: bool,
 }
 
 impl Prune {
-    /// For whoever has asked already. None: what is to go has labels, and steps have none.
+    /// Creates options for an already confirmed prune. Returns `None` if there is a label filter,
+    /// because cache entries have no labels.
     pub(in crate::command) fn with(all: bool, only: &Only) -> Option<Self> {
         let is_of_labels = !(only.labels().is_empty() && only.without_labels().is_empty());
         let prune = Self { all, filter: only.until(), reserved_space: ByteSize(0), force: true };
@@ -53,7 +54,7 @@ impl Prune {
 fn until(text: &str) -> Result<Timestamp, String> {
     match text.split_once('=') {
         Some(("until" | "unused-for", time)) => time::parse(time),
-        _ => Err(format!("{text:?} is unknown; there is until=TIME")),
+        _ => Err(format!("invalid filter {text:?}: expected until=TIME")),
     }
 }
 
@@ -62,8 +63,8 @@ pub(in crate::command) async fn prune(
     args: &Prune,
 ) -> anyhow::Result<ExitCode> {
     let what = match args.all {
-        true => "all that builds have left for the next ones, with the folders of cache mounts",
-        false => "what builds have left and none has used lately",
+        true => "all build cache, including cache mounts",
+        false => "all build cache that has not been used recently",
     };
     if !args.force && !confirm(what)? {
         return Ok(ExitCode::SUCCESS);
@@ -74,7 +75,7 @@ pub(in crate::command) async fn prune(
     Ok(code)
 }
 
-/// Adds the room that it took to `freed`.
+/// Prunes the build cache and adds the reclaimed bytes to `freed`.
 pub(in crate::command) async fn remove_unused(
     client: &mut Client,
     args: &Prune,
@@ -112,7 +113,7 @@ const TABLE: Table<'_> = Table {
     shown: &["ID", "CacheType", "Size", "LastUsedSince", "UsageCount", "Description"],
 };
 
-/// Letters of a step that are shown.
+/// Maximum number of characters shown of a step description.
 const DESCRIPTION: usize = 60;
 
 fn row(entry: &BuildCacheEntry, whole: bool) -> Row {
@@ -133,7 +134,7 @@ fn row(entry: &BuildCacheEntry, whole: bool) -> Row {
     Row::new(&entry.id, fields)
 }
 
-/// In columns.
+/// Prints the cache entries as a table.
 pub(in crate::command) fn print(entries: &[BuildCacheEntry]) -> anyhow::Result<()> {
     let rows: Vec<Row> = entries.iter().map(|entry| row(entry, false)).collect();
     Format::Table.print(TABLE, &rows)

@@ -1,5 +1,5 @@
-//! What images are built from: folders here, which the agent reads where they are, or what is sent to it, or what it
-//! gets itself.
+//! Build contexts and Dockerfiles. The agent reads a context in place, receives it as an upload or
+//! fetches it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,27 +16,27 @@ use shoal_proto::v1::{BuildContext, HeldFile};
 
 use crate::host::untrusted_path::{Foreign, leads_out, read_all};
 
-/// Names of a Dockerfile that nobody has named, the first one that is there.
+/// Default Dockerfile names, in lookup order.
 const USUAL: [&str; 3] = ["Dockerfile", "dockerfile", "Containerfile"];
-/// Bytes of the largest Dockerfile.
+/// Maximum Dockerfile size in bytes.
 const MOST: u64 = 4 << 20;
-/// Bytes that tell an archive (tar(5), "Header").
+/// Number of bytes needed to detect an archive (tar(5), "Header").
 const HEAD: usize = 512;
 
-/// The contexts of a build by their names; the main one has none.
+/// A build's contexts by name. The main context has an empty name.
 pub(in crate::command) type Contexts = BTreeMap<String, Source>;
 
-/// Where files come from.
+/// The source of a build context.
 #[derive(Debug, Clone)]
 pub(crate) enum Source {
     Folder(Arc<Held>),
     Archive(Archive),
-    /// An address of a repository or archive.
+    /// URL of a Git repository or archive.
     Address(String),
     Image(String),
 }
 
-/// An archive that is read once.
+/// An archive stream that can be read only once.
 #[derive(Clone)]
 pub(crate) struct Archive(Arc<Mutex<Option<Box<dyn Read + Send>>>>);
 
@@ -51,20 +51,20 @@ impl Archive {
         Self(Arc::new(Mutex::new(Some(Box::new(archive)))))
     }
 
-    /// None when somebody has had it.
+    /// Takes the stream, or returns `None` if it was already taken.
     pub(super) fn take(&self) -> Option<Box<dyn Read + Send>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }
 
-/// A folder that is held open: it is the same one to the end, whatever becomes of its name.
+/// An open context directory. Renaming or replacing its path does not affect the build.
 #[derive(Debug)]
 pub(crate) struct Held {
     pub(super) folder: Folder,
     pub(super) path: PathBuf,
-    /// What is left out of it, where that is not in its own `.dockerignore`.
+    /// Ignore rules that override the directory's `.dockerignore`.
     pub(super) ignore: Option<String>,
-    /// As [`Foreign::named`].
+    /// Untrusted directories, from [`Foreign::named`].
     pub(super) written: Vec<PathBuf>,
 }
 
@@ -72,31 +72,31 @@ impl Held {
     pub(in crate::command) fn open(path: &Path, foreign: &Foreign) -> anyhow::Result<Self> {
         let folder = foreign.folder(path).map_err(|error| match error.kind() {
             ErrorKind::NotADirectory => {
-                anyhow!("{} is no folder; a Dockerfile is named with -f", path.display())
+                anyhow!("{} is not a directory; use -f to specify a Dockerfile", path.display())
             }
-            _ => anyhow!("can't read the folder {}: {error}", path.display()),
+            _ => anyhow!("cannot read directory {}: {error}", path.display()),
         })?;
         Ok(Self { folder, path: path.to_owned(), ignore: None, written: foreign.named() })
     }
 
-    /// It as what that Dockerfile is about.
+    /// Converts the directory to a context source that uses the Dockerfile's ignore rules.
     pub(in crate::command) fn source(self, script: &Script) -> Source {
         Source::Folder(Arc::new(Self { ignore: script.ignore.clone(), ..self }))
     }
 
-    /// What is left out of it, as `.dockerignore` says it.
+    /// Returns the effective ignore rules in `.dockerignore` syntax.
     pub(super) fn rules(&self) -> anyhow::Result<String> {
         let how = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
         let own = || match self.folder.regular_of_host(".dockerignore".as_ref(), how) {
-            Ok(file) => limited(file.ok_or_else(|| io::Error::other("it is no regular file"))?),
+            Ok(file) => limited(file.ok_or_else(|| io::Error::other("not a regular file"))?),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
             Err(error) => Err(error),
         };
         let text = self.ignore.clone().map_or_else(own, Ok);
-        text.with_context(|| format!("can't read {}/.dockerignore", self.path.display()))
+        text.with_context(|| format!("cannot read {}/.dockerignore", self.path.display()))
     }
 
-    /// What an agent elsewhere knows it by.
+    /// Returns the `HOSTNAME:PATH` key under which a remote agent caches this context.
     fn name(&self) -> String {
         let path = self.path.canonicalize().unwrap_or_else(|_| self.path.clone());
         format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), path.display())
@@ -120,14 +120,15 @@ impl shoal_deploy::build::BuildContext for Source {
 }
 
 impl Source {
-    /// As `--build-context` has it, and compose files their further contexts.
+    /// Parses a value of `--build-context` or of `additional_contexts` in a compose file.
     pub(in crate::command) fn parse(text: &str, foreign: &Foreign) -> anyhow::Result<Self> {
         if let Some(image) = text.strip_prefix("docker-image://") {
             return Ok(Self::Image(image.to_owned()));
         }
         if text.starts_with("oci-layout://") {
             bail!(
-                "{text}: a layout is loaded first (ctl load), and then named docker-image://NAME"
+                "{text}: OCI layouts are not supported as contexts; import it with ctl load, \
+                 then use docker-image://NAME"
             );
         }
         match is_address(text) {
@@ -136,7 +137,8 @@ impl Source {
         }
     }
 
-    /// What the agent is told of it. `sent`: it can't read folders where they are.
+    /// Converts the source to its protobuf form. `sent` selects uploading over reading directories
+    /// in place.
     pub(super) fn wire(&self, sent: bool) -> anyhow::Result<BuildContext> {
         let source = match self {
             Self::Folder(held) if !sent => Wire::Folder(held.wire()?),
@@ -154,7 +156,8 @@ impl Source {
     }
 }
 
-/// Whether Docker would look for it elsewhere (moby, `builder/remotecontext/urlutil`).
+/// Returns whether Docker treats `text` as a remote context (moby,
+/// `builder/remotecontext/urlutil`).
 pub(in crate::command) fn is_address(text: &str) -> bool {
     const BEGINNINGS: [&str; 6] =
         ["http://", "https://", "git://", "ssh://", "git@", "github.com/"];
@@ -164,18 +167,19 @@ pub(in crate::command) fn is_address(text: &str) -> bool {
 /// The Dockerfile of a build.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::command) struct Script {
-    /// For messages; where there is no text, the file of the context's that has it.
+    /// Name shown in messages. If `text` is `None`, also the Dockerfile's path within the context.
     pub(in crate::command) name: String,
     pub(in crate::command) text: Option<String>,
-    /// What `NAME.dockerignore` beside it says, which goes before the context's `.dockerignore`.
+    /// Contents of the adjacent `NAME.dockerignore`, which overrides the context's `.dockerignore`.
     pub(in crate::command) ignore: Option<String>,
 }
 
 impl Script {
-    /// The one of a folder. `file`: from the folder; none: whichever of the usual names is there.
+    /// Reads a context's Dockerfile. `file` is relative to the context; if it is `None`, the
+    /// default names are tried.
     ///
-    /// Whoever builds may name a file elsewhere. A link of the folder's own does not lead there: the folder may be
-    /// somebody else's, and messages show lines of the file.
+    /// The user may name a file outside the context, but symlinks may not escape it: the context
+    /// may be untrusted, and error messages reveal lines of the file.
     pub(in crate::command) fn of(
         folder: &Path,
         file: Option<&Path>,
@@ -187,7 +191,7 @@ impl Script {
             None => {
                 let found = USUAL.into_iter().find(|name| folder.join(name).exists());
                 found.map(Path::new).ok_or_else(|| {
-                    anyhow!("there is no Dockerfile in {}; name one with -f", folder.display())
+                    anyhow!("there is no Dockerfile in {}; specify one with -f", folder.display())
                 })?
             }
         };
@@ -196,7 +200,8 @@ impl Script {
         Self::at(folder, &path, name, foreign, is_named)
     }
 
-    /// The same of a path from here, which messages call by the name. It may lead into the folder.
+    /// Reads the Dockerfile at `path`, which is relative to the working directory and may be inside
+    /// the context. Messages refer to it as `name`.
     pub(in crate::command) fn named(
         folder: &Path,
         path: &Path,
@@ -214,7 +219,8 @@ impl Script {
         is_named: bool,
     ) -> anyhow::Result<Self> {
         let context = foreign.and([folder]);
-        // Nobody has named what is beside it, wherever that is.
+        // The user did not name the adjacent files, so treat the Dockerfile's directory as
+        // untrusted.
         let beside = context.and([Path::new(".").join(split(path).0)]);
         Self::open(path, name, |wanted| {
             let opened = if is_named && wanted == path {
@@ -223,7 +229,7 @@ impl Script {
                 beside.unnamed_file(wanted)
             };
             opened.map_err(|error| match leads_out(&error) {
-                true => io::Error::other("a link leads out of the context; name the file itself"),
+                true => io::Error::other("a symlink points outside the build context; specify its target directly"),
                 false => error,
             })
         })
@@ -235,7 +241,7 @@ impl Script {
         open: impl Fn(&Path) -> io::Result<fs::File>,
     ) -> anyhow::Result<Self> {
         let text = |path: &Path| text(open(path)?);
-        let own = text(path).with_context(|| format!("can't read {}", path.display()))?;
+        let own = text(path).with_context(|| format!("cannot read {}", path.display()))?;
         let mut ignore = path.as_os_str().to_owned();
         ignore.push(".dockerignore");
         let ignore = PathBuf::from(ignore);
@@ -243,7 +249,7 @@ impl Script {
             Ok(text) => Some(text),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => {
-                return Err(error).with_context(|| format!("can't read {}", ignore.display()));
+                return Err(error).with_context(|| format!("cannot read {}", ignore.display()));
             }
         };
         Ok(Self { name, text: Some(own), ignore })
@@ -251,36 +257,37 @@ impl Script {
 }
 
 fn text(file: fs::File) -> io::Result<String> {
-    // Else a folder is told by its number.
+    // Avoid showing a raw OS error number for a directory.
     match file.metadata()?.is_dir() {
         true => Err(ErrorKind::IsADirectory.into()),
         false => limited(file),
     }
 }
 
-/// It may be no regular file, and have no end.
+/// Reads text with a size limit, since the input may be an endless pipe or device.
 pub(super) fn limited(file: impl Read) -> io::Result<String> {
-    let too_large = || io::Error::other(format!("it has more than {} MiB", MOST >> 20));
+    let too_large = || io::Error::other(format!("the file is larger than {} MiB", MOST >> 20));
     let bytes = read_all(file, MOST)?.ok_or_else(too_large)?;
-    // Somebody's name in a comment, from before UTF-8, does no harm.
+    // Tolerate legacy encodings in comments, such as an author's name.
     let is_read =
         |line: &[u8]| line.trim_ascii_start().starts_with(b"#") || str::from_utf8(line).is_ok();
     match bytes.split(|byte| *byte == b'\n').position(|line| !is_read(line)) {
-        Some(line) => Err(io::Error::other(format!("its line {} is no UTF-8 text", line + 1))),
+        Some(line) => Err(io::Error::other(format!("line {} is not valid UTF-8", line + 1))),
         None => Ok(String::from_utf8_lossy(&bytes).into_owned()),
     }
 }
 
-/// What comes by `ctl build -`.
+/// The standard input of `ctl build -`.
 pub(super) enum Piped<R> {
     Dockerfile(String),
     Archive(Chain<Cursor<Vec<u8>>, R>),
 }
 
-/// Tells a Dockerfile from an archive by its beginning, as Docker does.
+/// Detects from the first bytes whether `input` is an archive or a Dockerfile, as Docker does.
 ///
 /// # Errors
-/// It can't be read, or is neither.
+///
+/// Returns an error if the input cannot be read or is neither.
 pub(super) fn piped<R: Read>(mut input: R) -> io::Result<Piped<R>> {
     let mut head = Vec::with_capacity(HEAD);
     input.by_ref().take(HEAD as u64).read_to_end(&mut head)?;
@@ -292,13 +299,13 @@ pub(super) fn piped<R: Read>(mut input: R) -> io::Result<Piped<R>> {
     }
 }
 
-/// A tar archive, or what gzip, bzip2, xz and zstd make.
+/// Returns whether `head` starts a tar archive or a gzip, bzip2, xz or zstd stream.
 fn is_archive(head: &[u8]) -> bool {
     const MAGIC: [&[u8]; 4] = [b"\x1f\x8b\x08", b"BZh", b"\xfd7zXZ\0", b"\x28\xb5\x2f\xfd"];
     let is_tar = || {
         let header = tar::Header::from_byte_slice(head);
         let sum = header.as_bytes().iter().enumerate().map(|(index, byte)| {
-            // The field of the sum counts as spaces.
+            // The checksum field itself is summed as spaces.
             u32::from(if (148..156).contains(&index) { b' ' } else { *byte })
         });
         header.cksum().is_ok_and(|told| told == sum.sum::<u32>())
@@ -311,13 +318,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dockerfile_is_told_from_archives() {
+    fn distinguishes_dockerfile_from_archive() {
         let mut archive = tar::Builder::new(Vec::new());
         let mut header = tar::Header::new_gnu();
         header.set_size(1);
         archive.append_data(&mut header, "a", &b"b"[..]).unwrap();
         let archive = archive.into_inner().unwrap();
-        let Piped::Archive(mut whole) = piped(&archive[..]).unwrap() else { panic!("an archive") };
+        let Piped::Archive(mut whole) = piped(&archive[..]).unwrap() else { panic!("expected an archive") };
         let mut read = Vec::new();
         whole.read_to_end(&mut read).unwrap();
         assert_eq!(read, archive);
@@ -329,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dockerfile_has_one_of_the_usual_names_and_its_own_dockerignore() {
+    fn finds_default_dockerfile_and_its_dockerignore() {
         let folder = tempfile::tempdir().unwrap();
         let of = |file: Option<&str>| {
             Script::of(folder.path(), file.map(Path::new), &Foreign::default())
@@ -352,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn no_link_of_the_contexts_shows_a_file_of_the_hosts() {
+    fn context_symlinks_cannot_expose_host_files() {
         let (folder, host) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let secret = host.path().join("secret");
         fs::write(&secret, "secret").unwrap();
@@ -364,21 +371,21 @@ mod tests {
         };
         link(&secret, "Dockerfile");
         let refused = format!("{:#}", of(None).unwrap_err());
-        assert!(refused.contains("a link leads out of the context"), "{refused}");
+        assert!(refused.contains("a symlink points outside the build context"), "{refused}");
         let named = Script::named(
             folder.path(),
             &folder.path().join("Dockerfile"),
             String::new(),
             &Foreign::default(),
         );
-        assert!(named.is_err(), "nor where it is named from elsewhere");
-        // Nor by a folder on the way, nor what is left out.
+        assert!(named.is_err(), "an explicit path must not follow the symlink either");
+        // Symlinked parent directories and ignore files are rejected too.
         link(host.path(), "out");
         fs::write(folder.path().join("own"), "own").unwrap();
         assert!(of(Some("out/secret")).is_err() && of(Some("own")).is_ok());
         link(&secret, "own.dockerignore");
         assert!(of(Some("own")).is_err());
-        // Links inside are the folder's business, and a path elsewhere that of whoever names it.
+        // Symlinks within the context and explicit paths outside it are allowed.
         link(Path::new("own"), "other");
         assert_eq!(of(Some("other")).unwrap().text.as_deref(), Some("own"));
         fs::create_dir(folder.path().join("sub")).unwrap();
@@ -390,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_elsewhere_is_told_by_its_beginning() {
+    fn detects_remote_context_by_prefix() {
         for address in ["https://a/b.git#c:d", "git@a:b.git", "github.com/a/b"] {
             assert!(is_address(address), "{address}");
         }

@@ -1,4 +1,5 @@
-//! A folder's list, by which an agent on another host tells what it has of it from earlier builds.
+//! The context manifest, which lets a remote agent report the files it has cached from earlier
+//! builds.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -9,11 +10,12 @@ use rustix::fs::FileType;
 use shoal_files::{Entry, kind, tells_changes};
 use shoal_proto::v1::{KeptFiles, ListedFile};
 
-/// A change soon after another may have the same time: the kernel's clock for files goes by ticks.
+/// Minimum age for a file's ctime to be trusted. File timestamps are coarse, so two quick changes
+/// can share one.
 const RECENT: Duration = Duration::from_secs(2);
 
-/// What the list says of an entry. No user can set the time of a change, so a file with the same version has the same
-/// content, owner and rights.
+/// Builds a file's manifest entry. Users cannot set the ctime, so an equal version implies equal
+/// content, owner and mode.
 pub(super) fn listed(entry: &Entry) -> ListedFile {
     let found = &entry.found;
     let changed = Duration::from_secs(u64::try_from(found.st_ctime).unwrap_or(0));
@@ -32,12 +34,12 @@ pub(super) fn listed(entry: &Entry) -> ListedFile {
     }
 }
 
-/// What a version begins with.
+/// Returns the device and inode numbers that prefix a version.
 fn inode(entry: &Entry) -> String {
     format!("{:?}", (entry.found.st_dev, entry.found.st_ino))
 }
 
-/// The files that were listed with a version, by their paths: that, and whether the agent has them.
+/// Maps the path of each versioned file to its version and whether the agent has it cached.
 pub(super) struct Kept(HashMap<Vec<u8>, (Vec<u8>, bool)>);
 
 impl Kept {
@@ -45,7 +47,7 @@ impl Kept {
         let is_kept = |number: usize| {
             answer.bits.get(number / 8).is_some_and(|bits| bits & (1 << (number % 8)) != 0)
         };
-        // All names of a file go together, or they would be several files there.
+        // Send all hard links of a file together, or the agent would create separate files.
         let missing = list.iter().enumerate().filter(|(number, _)| !is_kept(*number));
         let missing: HashSet<_> = missing.map(|(_, file)| &file.version).collect();
         let known = list.iter().filter(|file| !file.version.is_empty()).map(|file| {
@@ -54,16 +56,18 @@ impl Kept {
         Self(known.collect())
     }
 
-    /// Whether an entry need not be sent. What was written to since it was listed is built as it was then or as it is now:
-    /// it never has that version again.
+    /// Returns whether the agent has `entry` cached. A file modified since it was listed may be
+    /// built in either state, which is safe because that version never recurs.
     ///
     /// # Errors
-    /// Another file is in its place: the agent would keep it by the version of one that may come back with its folder.
+    ///
+    /// Returns an error if a different inode is now at the path. The agent would cache it under the
+    /// version of the original, which could be moved back with its directory.
     pub(super) fn has(&self, entry: &Entry) -> io::Result<bool> {
         match self.0.get(entry.path.as_os_str().as_bytes()) {
             Some((_, true)) if kind(&entry.found) == FileType::RegularFile => Ok(true),
             Some((version, _)) if !version.starts_with(inode(entry).as_bytes()) => {
-                Err(io::Error::other("it was replaced while the context was sent; build again"))
+                Err(io::Error::other("the file was replaced while the context was being uploaded; retry the build"))
             }
             Some(_) | None => Ok(false),
         }
@@ -77,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_sent_in_the_place_of_what_was_listed() {
+    fn rejects_file_replaced_after_listing() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("file"), "").unwrap();
         let entry = Walk::new(&Folder::at(dir.path()).unwrap()).next().unwrap().unwrap();

@@ -1,4 +1,4 @@
-//! Where what is built goes: `-o`, `--load` and `--push`.
+//! Build outputs: `-o`, `--load` and `--push`.
 
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -14,38 +14,39 @@ use crate::command::container::mount::fields;
 use crate::host::atomic_file::Unfinished;
 use crate::host::untrusted_path::{Foreign, How};
 
-/// Messages under way to the disk.
+/// Number of archive chunks buffered for the extractor.
 const BACKLOG: usize = 8;
 
-/// One `-o`.
+/// A parsed `-o` option.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::command) struct Export {
     pub(super) kind: Kind,
-    /// Where the archive goes that comes of it.
+    /// Destination of the exported archive.
     pub(super) target: Target,
-    /// Further names of an image.
+    /// Additional image names.
     pub(super) names: Vec<String>,
-    /// It is sent to its registry, too.
+    /// Whether to also push the image to its registry.
     pub(super) push: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Target {
-    /// There is none.
+    /// No archive is produced.
     Nowhere,
     Stdout,
     File(PathBuf),
-    /// It is unpacked.
+    /// The archive is extracted into this directory.
     Folder(PathBuf),
 }
 
 impl Export {
-    /// Among the node's images.
+    /// Returns the default output, the node's image store.
     pub(in crate::command) fn image() -> Self {
         Self { kind: Kind::Image, target: Target::Nowhere, names: Vec::new(), push: false }
     }
 
-    /// `type=local,dest=FOLDER` and the like; a folder alone; `-` for an archive of the files.
+    /// Parses an output: fields such as `type=local,dest=DIR`, a bare directory, or `-` for a tar
+    /// archive on stdout.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let mut export = Self::image();
         if !text.contains('=') {
@@ -66,13 +67,13 @@ impl Export {
                 "tar" => unpacked = Some(!flag()),
                 "name" => export.names.extend(value.split(',').map(str::to_owned)),
                 "push" => export.push = flag(),
-                // The format of layers is that of registries, wherever they go.
+                // Ignored: layers use the registry format for every output type.
                 "oci-mediatypes" | "compression" | "compression-level" | "force-compression" => {}
-                // SOURCE_DATE_EPOCH always holds for the files, too.
+                // SOURCE_DATE_EPOCH always applies to file timestamps too.
                 "rewrite-timestamp" if flag() => {}
                 _ => {
                     return Err(format!(
-                        "{key:?} is unknown; there are type, dest, tar, name and push"
+                        "unknown key {key:?}; valid keys: type, dest, tar, name and push"
                     ));
                 }
             }
@@ -89,14 +90,14 @@ impl Export {
             "cacheonly" => Kind::None,
             _ => {
                 let known = "local, tar, oci, docker, image, registry and cacheonly";
-                return Err(format!("type={kind} is unknown; there are {known}"));
+                return Err(format!("unknown type={kind}; valid values: {known}"));
             }
         };
         let is_unpacked = unpacked.unwrap_or(kind == "local");
         export.target = match (export.kind, dest.as_deref()) {
             (Kind::Image | Kind::None, _) => Target::Nowhere,
             (_, None | Some("" | "-")) if is_unpacked => {
-                return Err(format!("type={kind} needs a folder: dest=FOLDER"));
+                return Err(format!("type={kind} requires a directory: dest=DIR"));
             }
             (_, None | Some("" | "-")) => Target::Stdout,
             (_, Some(folder)) if is_unpacked => Target::Folder(folder.into()),
@@ -106,12 +107,13 @@ impl Export {
     }
 }
 
-/// With the folder of a file that a build writes: an earlier one may have been unpacked there.
+/// Adds an output file's directory to the untrusted set, because an earlier build may have been
+/// extracted there.
 pub(super) fn around_result(file: &Path, foreign: &Foreign) -> Foreign {
     foreign.and([Path::new(".").join(shoal_files::split(file).0)])
 }
 
-/// Takes an archive in, piece by piece.
+/// A destination that receives an exported archive in chunks.
 pub(super) enum Sink {
     Nowhere,
     Stdout,
@@ -120,13 +122,14 @@ pub(super) enum Sink {
 }
 
 impl Sink {
-    /// Makes sure that there is a place for it, before much work is done.
+    /// Opens the destination, so that errors surface before the build starts.
     pub(super) fn open(target: &Target, foreign: &Foreign) -> anyhow::Result<Self> {
         Ok(match target {
             Target::Nowhere => Self::Nowhere,
             Target::Stdout if io::stdout().is_terminal() => {
                 bail!(
-                    "an archive is not for a terminal; name a file by dest=, or redirect the output"
+                    "refusing to write an archive to a terminal; set dest=FILE or redirect the \
+                     output"
                 )
             }
             Target::Stdout => Self::Stdout,
@@ -140,10 +143,10 @@ impl Sink {
     fn folder(folder: &Path, foreign: &Foreign) -> anyhow::Result<Self> {
         foreign
             .find(folder, How::MakeFolders)
-            .with_context(|| format!("can't make {}", folder.display()))?;
+            .with_context(|| format!("cannot create {}", folder.display()))?;
         let unpack = Unpack::new("/.", folder, true, false, foreign)?;
         let (pieces, received) = sync_channel(BACKLOG);
-        // One that is interrupted takes away what is not whole before this process ends.
+        // If interrupted, the blocking task removes partial files before the process exits.
         let unpack = move || unpack.run(Chunks::new(received), "");
         let unpacking = tokio::task::spawn_blocking(unpack);
         Ok(Self::Folder { pieces, unpacking })
@@ -155,14 +158,15 @@ impl Sink {
             Self::Stdout => Ok(io::stdout().write_all(piece)?),
             Self::File(file) => file.write(piece),
             Self::Folder { pieces, .. } => {
-                // Blocks while the disk is behind. Gone: the end tells why.
+                // Blocks while the extractor is behind. If it has failed, `finish` returns the
+                // error.
                 let _ = tokio::task::block_in_place(|| pieces.send(piece.to_vec()));
                 Ok(())
             }
         }
     }
 
-    /// Waits until all of it is where it belongs.
+    /// Waits until the output is completely written.
     pub(super) async fn finish(self) -> anyhow::Result<()> {
         match self {
             Self::Nowhere => Ok(()),
@@ -181,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn outputs_are_named_as_docker_names_them() {
+    fn parses_docker_output_syntax() {
         let of = |text: &str| Export::parse(text).unwrap();
         for (text, kind, target) in [
             ("out", Kind::Files, Target::Folder("out".into())),

@@ -1,5 +1,5 @@
-//! Options of `docker build` and `docker buildx build` that mean nothing here. They are taken, so that a line with them
-//! runs, and say so.
+//! Options of `docker build` and `docker buildx build` that are accepted for compatibility but
+//! ignored. Those that would change the result print a warning.
 
 use clap::Args;
 
@@ -7,17 +7,18 @@ use crate::ui::output;
 
 #[derive(Debug, Args)]
 pub(super) struct Moot {
-    // Steps leave nothing anyway, and their results are kept as long as there is room.
+    // Steps leave no intermediate containers, and their results stay cached while disk space
+    // allows.
     #[arg(long, hide = true)]
     rm: bool,
     #[arg(long, hide = true)]
     force_rm: bool,
-    // The agent reads the files where they are.
+    // The agent reads the context in place.
     #[arg(long, hide = true)]
     compress: bool,
     #[arg(long, hide = true)]
     disable_content_trust: bool,
-    /// As on any Linux
+    /// Container isolation technology (only "default" on Linux)
     #[arg(long, hide = true, value_parser = ["", "default"])]
     isolation: Option<String>,
     #[arg(long, hide = true, value_name = "NAME")]
@@ -53,7 +54,7 @@ pub(super) struct Moot {
 }
 
 impl Moot {
-    /// Notes, one for each that was given.
+    /// Prints a warning for each ignored option that is set.
     pub(super) fn tell(&self) {
         self.notes().iter().for_each(|what| output::note(format_args!("warning: {what}")));
     }
@@ -75,27 +76,29 @@ impl Moot {
         let all = [
             (
                 self.builder.as_deref().is_some_and(|name| !matches!(name, "" | "default")),
-                "--builder has no effect: the agent that is asked builds",
+                "--builder has no effect: builds run on the connected agent",
             ),
             (
                 self.squash,
-                "--squash has no effect: COPY --from into a last stage makes an image of one layer",
+                "--squash has no effect: for a single-layer image, use COPY --from in a final \
+                 stage",
             ),
             (
                 !self.attest.is_empty() || is_wanted(&self.provenance) || is_wanted(&self.sbom),
-                "--attest, --provenance and --sbom have no effect: no attestation is made",
+                "--attest, --provenance and --sbom have no effect: attestations are not generated",
             ),
             (
                 !self.annotation.is_empty(),
-                "--annotation has no effect: a label (--label) is found by everybody",
+                "--annotation has no effect: use --label instead",
             ),
             (
                 limits.into_iter().any(Option::is_some),
-                "limits of memory and processors have no effect on builds: their steps share what the node has",
+                "memory and CPU limits have no effect on builds: build steps share the node's \
+                 resources",
             ),
             (
                 !self.security_opt.is_empty(),
-                "--security-opt has no effect: a step asks by RUN --security=insecure, and --allow lets it",
+                "--security-opt has no effect: use RUN --security=insecure together with --allow",
             ),
         ];
         all.into_iter().filter(|(is_given, _)| *is_given).map(|(_, what)| what).collect()
@@ -115,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changes_nothing_is_told_once_and_what_nobody_misses_is_not() {
+    fn warns_once_per_significant_ignored_flag() {
         let notes = |line: &str| Line::parse_from(line.split(' ')).moot.notes().len();
         assert_eq!(
             notes("build --rm --force-rm --provenance=false --sbom false --builder default"),

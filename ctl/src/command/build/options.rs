@@ -1,4 +1,4 @@
-//! What `ctl build` is told, and what it makes of it.
+//! Parses the options of `ctl build` and converts them to build jobs.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -29,95 +29,95 @@ use crate::host::atomic_file::Unfinished;
 use crate::host::untrusted_path::Foreign;
 use crate::ui::output;
 
-/// The variable that fixes all times of what is made (reproducible-builds.org).
+/// Variable that fixes the timestamps in build output (reproducible-builds.org).
 const EPOCH: &str = "SOURCE_DATE_EPOCH";
 
-/// How it is built, and what becomes of it.
+/// Options for `ctl build`.
 #[derive(Debug, Args)]
 pub(super) struct Options {
-    /// Name of the image: [HOST[:PORT]/]NAME[:TAG]; it may have several
+    /// Image name and tag (format: [HOST[:PORT]/]NAME[:TAG]); can be repeated
     #[arg(short, long, value_name = "NAME")]
     tag: Vec<String>,
-    /// The Dockerfile; - for standard input [default: Dockerfile in the context]
+    /// Path of the Dockerfile, or - for STDIN [default: Dockerfile in the context]
     #[arg(short, long, value_name = "FILE")]
     file: Option<String>,
-    /// Print the image's id alone
+    /// Suppress the build output and print the image ID on success
     #[arg(short, long)]
     quiet: bool,
-    /// Build that stage [default: the last one]
+    /// Set the target build stage [default: the last stage]
     #[arg(long, value_name = "STAGE")]
     target: Option<String>,
-    /// Set an ARG: NAME=VALUE, or NAME for its value here
+    /// Set a build-time variable (NAME=VALUE, or NAME to read it from the environment)
     #[arg(long, value_name = "ARGUMENT")]
     build_arg: Vec<String>,
-    /// Further files, for --from and FROM: NAME=FOLDER, NAME=URL, NAME=docker-image://IMAGE
+    /// Additional build context (NAME=DIR, NAME=URL or NAME=docker-image://IMAGE)
     #[arg(long, value_name = "CONTEXT")]
     build_context: Vec<String>,
     /// Secret for RUN --mount=type=secret: id=NAME,src=FILE or id=NAME,env=VARIABLE
     #[arg(long, value_name = "SECRET", value_parser = secret::parse)]
     secret: Vec<Named>,
-    /// Agent for RUN --mount=type=ssh: default for yours, or NAME=SOCKET
+    /// SSH agent socket for RUN --mount=type=ssh ("default" or NAME=SOCKET)
     #[arg(long, value_name = "AGENT")]
     ssh: Vec<String>,
-    /// What the image is for: linux/arm64; several make one image for all of them [default: the node's own]
+    /// Set the target platforms (e.g. "linux/amd64,linux/arm64") [default: the node's platform]
     #[arg(long, value_parser = platform, value_delimiter = ',')]
     platform: Vec<Platform>,
-    /// Label of the image: NAME=VALUE
+    /// Set a label on the image (NAME=VALUE)
     #[arg(long)]
     label: Vec<String>,
-    /// Run all steps again
+    /// Do not use the cache when building the image
     #[arg(long)]
     no_cache: bool,
-    /// Run the steps of that stage again
+    /// Do not use the cache for the specified stages
     #[arg(long, value_name = "STAGE", value_delimiter = ',')]
     no_cache_filter: Vec<String>,
-    /// Ask registries for newer base images
+    /// Always attempt to pull newer base images
     #[arg(long)]
     pull: bool,
-    /// Results of others to take steps from: an image, or type=registry,ref=IMAGE
+    /// External cache source (IMAGE or type=registry,ref=IMAGE)
     #[arg(long, value_name = "CACHE")]
     cache_from: Vec<String>,
-    /// Where to leave the results for others: type=registry,ref=IMAGE
+    /// Cache export destination (type=registry,ref=IMAGE)
     #[arg(long, value_name = "CACHE")]
     cache_to: Vec<String>,
-    /// Where the result goes instead of to the node's images: a folder for its files, type=tar,dest=FILE,
-    /// type=oci,dest=FILE, type=docker,dest=FILE
+    /// Output destination instead of the node's image store (DIR, type=tar,dest=FILE,
+    /// type=oci,dest=FILE or type=docker,dest=FILE)
     #[arg(short, long, value_name = "OUTPUT", value_parser = Export::parse)]
     output: Vec<Export>,
-    /// To the node's images, where it goes anyway unless -o says otherwise
+    /// Store the image on the node (the default without -o)
     #[arg(long)]
     load: bool,
-    /// Send the image to its registry, too
+    /// Also push the image to its registry
     #[arg(long)]
     push: bool,
-    /// How progress is shown
+    /// Set the type of progress output
     #[arg(long, value_enum, default_value = "auto", env = "BUILDKIT_PROGRESS")]
     progress: Style,
-    /// Say what the Dockerfile gets wrong, and build nothing
+    /// Check the Dockerfile for problems without building
     #[arg(long)]
     check: bool,
-    /// The same, as Docker has it
+    /// Set the build method; "check" is equivalent to --check
     #[arg(long, hide = true, value_parser = ["build", "check"], default_value = "build")]
     call: String,
-    /// Network of RUN: default, none or host
+    /// Set the network mode for RUN instructions
     #[arg(long, value_name = "NETWORK", value_parser = ["", "default", "none", "host"], default_value = "")]
     network: String,
-    /// Name in /etc/hosts of RUN: NAME:ADDRESS; the address host-gateway is the node
+    /// Add an /etc/hosts entry for RUN instructions; "host-gateway" resolves to the node
     #[arg(long, value_name = "NAME:ADDRESS")]
     add_host: Vec<String>,
-    /// Size of /dev/shm of RUN: 64m
+    /// Size of /dev/shm for RUN instructions (e.g. "64m")
     #[arg(long, value_name = "SIZE", default_value = "0", hide_default_value = true)]
     shm_size: ByteSize,
-    /// Limit of setrlimit(2) for RUN: NAME=SOFT[:HARD]
+    /// Set a ulimit for RUN instructions (NAME=SOFT[:HARD])
     #[arg(long, value_name = "LIMIT", value_parser = ulimit)]
     ulimit: Vec<Ulimit>,
-    /// What RUN may ask for: network.host, security.insecure
+    /// Allow a privileged entitlement (network.host, security.insecure)
     #[arg(long, value_name = "RIGHT", value_delimiter = ',')]
     allow: Vec<String>,
-    /// Write the image's id into a file
+    /// Write the image ID to a file
     #[arg(long, value_name = "FILE")]
     iidfile: Option<PathBuf>,
-    /// Write names, id and digest into a file, as JSON
+    /// Write the image names, ID and digest to a JSON file
     #[arg(long, value_name = "FILE")]
     metadata_file: Option<PathBuf>,
     #[command(flatten)]
@@ -134,7 +134,7 @@ impl Options {
         let style = if self.quiet { Style::Quiet } else { self.progress };
         let mut made = BuildDone::default();
         for (number, export) in exports.iter().enumerate() {
-            // All after the first one is in the cache.
+            // Later outputs reuse the first build's cache.
             job.spec.no_cache &= number == 0;
             job.spec.pull &= number == 0;
             job.spec.tags.extend(export.names.iter().map(|name| image_name::tagged(name)));
@@ -148,7 +148,8 @@ impl Options {
                 if !self.quiet {
                     output::note(format!("Pushed {name}: {digest}"));
                 }
-                // Its layers are compressed now: people sign and deploy what the registry has.
+                // Pushing compresses the layers and changes the digest. Users sign and deploy the
+                // registry's digest.
                 made.digest = digest;
             }
         }
@@ -158,7 +159,7 @@ impl Options {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Where the result is to go, to each in a build of its own.
+    /// Returns the requested outputs. Each is produced by a separate build.
     fn exports(&self) -> Vec<Export> {
         let mut exports = self.output.clone();
         let is_kept = exports.iter().any(|export| export.kind == Kind::Image);
@@ -180,7 +181,7 @@ impl Options {
         Foreign::default().and(named.chain([context]).map(Path::new).chain(outputs))
     }
 
-    /// Before much work is done.
+    /// Validates the output paths before the build starts.
     fn check_results(&self, foreign: &Foreign) -> anyhow::Result<()> {
         let outputs = self.output.iter().filter_map(|export| match &export.target {
             Target::File(path) | Target::Folder(path) => Some(path),
@@ -194,7 +195,8 @@ impl Options {
         let (script, mut contexts) = self.open(context, foreign)?;
         for text in &self.build_context {
             let Some((name, source)) = text.split_once('=') else {
-                bail!("--build-context {text}: want NAME=FOLDER, or an address behind it");
+                bail!("invalid --build-context {text:?}: expected NAME=DIR, NAME=URL or \
+                     NAME=docker-image://IMAGE");
             };
             contexts.insert(name.to_owned(), Source::parse(source, foreign)?);
         }
@@ -235,28 +237,28 @@ impl Options {
         Ok(Job::new(String::new(), spec, contexts))
     }
 
-    /// The Dockerfile, and the main context.
+    /// Opens the Dockerfile and the main context.
     fn open(&self, context: &str, foreign: &Foreign) -> anyhow::Result<(Script, Contexts)> {
         let main = |source| Contexts::from([(String::new(), source)]);
         let file = self.file.as_deref();
         let typed = || -> anyhow::Result<Script> {
             let text =
-                limited(io::stdin()).context("can't read the Dockerfile from standard input")?;
+                limited(io::stdin()).context("cannot read the Dockerfile from standard input")?;
             Ok(Script { name: "Dockerfile".to_owned(), text: Some(text), ignore: None })
         };
-        // Where nothing is here, the file is one of the context's.
+        // For a remote or streamed context, `-f` is a path within the context.
         let there = || Script { name: file.unwrap_or_default().to_owned(), ..Script::default() };
         match (context, file) {
             ("-", Some("-")) => {
-                bail!("standard input is the Dockerfile or the context, and not both")
+                bail!("cannot read both the Dockerfile and the context from standard input")
             }
-            ("-", _) => match piped(io::stdin()).context("can't read standard input")? {
+            ("-", _) => match piped(io::stdin()).context("cannot read standard input")? {
                 Piped::Dockerfile(text) if file.is_none() => {
                     let name = "Dockerfile".to_owned();
                     Ok((Script { name, text: Some(text), ignore: None }, Contexts::new()))
                 }
                 Piped::Dockerfile(_) => {
-                    bail!("standard input is no archive, which -f names a file of")
+                    bail!("cannot use -f: standard input is a Dockerfile, not a context archive")
                 }
                 Piped::Archive(archive) => {
                     Ok((there(), main(Source::Archive(Archive::new(archive)))))
@@ -268,11 +270,12 @@ impl Options {
             }
             (folder, _) => {
                 let folder = Path::new(folder);
-                // One that is not there is told of before its Dockerfile is.
+                // Report a missing context before a missing Dockerfile.
                 let held = Held::open(folder, foreign)?;
                 let script = match file {
                     Some("-") => typed()?,
-                    // From here, as Docker has it, or from the folder, as podman has it too.
+                    // Try the working directory, as Docker does, and then the context, as Podman
+                    // does.
                     Some(file) if Path::new(file).exists() => {
                         Script::named(folder, Path::new(file), file.to_owned(), foreign)?
                     }
@@ -284,7 +287,7 @@ impl Options {
         }
     }
 
-    /// Says what was made, and leaves it in the files that were asked for.
+    /// Prints the image ID in quiet mode and writes `--iidfile` and `--metadata-file`.
     fn tell(&self, made: &BuildDone, tags: &[String], foreign: &Foreign) -> anyhow::Result<()> {
         if self.quiet && !made.id.is_empty() {
             output::line(&made.id)?;
@@ -310,29 +313,30 @@ fn write(path: &Path, text: &str, foreign: &Foreign) -> anyhow::Result<()> {
     file.finish()
 }
 
-/// The time that all of it is to have, where somebody says one.
+/// Returns `SOURCE_DATE_EPOCH` from the build arguments or the environment, if set.
 pub(in crate::command) fn epoch(args: &BTreeMap<String, String>) -> anyhow::Result<Option<i64>> {
     let given = args.get(EPOCH).cloned().or_else(|| env::var(EPOCH).ok());
     let given = given.filter(|text| !text.is_empty());
     let seconds = given.map(|text| text.parse()).transpose();
-    seconds.map_err(|_| anyhow!("{EPOCH}: want seconds since 1970"))
+    seconds.map_err(|_| anyhow!("invalid {EPOCH}: expected a Unix timestamp in seconds"))
 }
 
-/// `NAME:ADDRESS`, in either of Docker's forms.
+/// Normalizes `NAME=ADDRESS` or `NAME:ADDRESS` to `NAME:ADDRESS`.
 fn host(text: &str) -> anyhow::Result<String> {
     let line = options::host(text).map_err(|error| anyhow!("--add-host {error}"))?;
     Ok(line.replacen('=', ":", 1))
 }
 
-/// Those that others can have: what is on this node is used anyway.
+/// Returns the registry and inline cache specs, and warns about other types. The node's local cache
+/// is always used.
 pub(in crate::command) fn caches(option: &str, given: &[String]) -> Vec<String> {
     let is_known = |text: &&String| {
         let kind = text.split(',').find_map(|field| field.strip_prefix("type="));
         let is_known = matches!(kind, None | Some("registry" | "inline"));
         if !is_known {
             output::note(format!(
-                "warning: {option} {text} has no effect: the node keeps its own cache, and others' are at a \
-                 registry: type=registry,ref=IMAGE"
+                "warning: {option} {text} has no effect: the node's cache is always used; for an \
+                 external cache, use type=registry,ref=IMAGE"
             ));
         }
         is_known

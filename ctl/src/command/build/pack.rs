@@ -1,5 +1,5 @@
-//! Folders as archives, for an agent that can't read them where they are: without what `.dockerignore` leaves out, and
-//! what it has kept from earlier builds.
+//! Uploads context directories as tar archives to an agent that cannot read them in place. Files
+//! excluded by `.dockerignore` or cached by the agent are omitted.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;
@@ -16,16 +16,18 @@ use tokio::sync::mpsc::Sender;
 use super::context::{Contexts, Held, Source};
 use super::context_manifest::{Kept, listed};
 
-/// Bytes in one message.
+/// Target size in bytes of an archive message.
 const CHUNK: usize = 128 << 10;
-/// Entries of a list in one message: paths have up to 4 KiB.
+/// Maximum number of manifest entries per message. A path can be up to 4 KiB.
 const LISTED: usize = 500;
 
-/// Sends those that the agent doesn't get itself, one after the other. `answers`: the agent's, to lists.
-/// `is_fresh`: nothing counts that it has from earlier builds. It blocks.
+/// Uploads the local contexts in sequence, blocking the calling thread. `answers` receives the
+/// agent's responses to manifests. `is_fresh` disregards the agent's cached files.
 ///
 /// # Errors
-/// One of them can't be read. That the agent wants no more is none: it says why.
+///
+/// Returns an error if a context cannot be read. A stream closed by the agent is not an error here,
+/// because the agent reports the cause.
 pub(super) fn send(
     contexts: &Contexts,
     requests: &Sender<BuildRequest>,
@@ -38,7 +40,7 @@ pub(super) fn send(
             Source::Folder(held) => folder(held, &mut messages, answers, is_fresh),
             Source::Archive(archive) => match archive.take() {
                 Some(mut archive) => whole(&mut archive, &mut messages),
-                None => bail!("standard input can be read once; build again for another output"),
+                None => bail!("standard input can only be read once; run a separate build for each output"),
             },
             Source::Address(_) | Source::Image(_) => continue,
         };
@@ -58,7 +60,7 @@ fn is_closed(error: &anyhow::Error) -> bool {
 fn whole(archive: &mut dyn Read, messages: &mut Messages<'_>) -> anyhow::Result<()> {
     io::copy(archive, messages).map(drop).map_err(|error| match error.kind() {
         ErrorKind::BrokenPipe => error.into(),
-        _ => anyhow!("can't read the archive: {error}"),
+        _ => anyhow!("cannot read the archive: {error}"),
     })
 }
 
@@ -87,7 +89,7 @@ fn folder(
     };
     send().map_err(|error: io::Error| match error.kind() {
         ErrorKind::BrokenPipe => error.into(),
-        _ => anyhow!("can't read the folder {}: {error}", held.path.display()),
+        _ => anyhow!("cannot read directory {}: {error}", held.path.display()),
     })
 }
 
@@ -96,14 +98,15 @@ fn ignored(held: &Held) -> anyhow::Result<Ignore> {
     Ignore::parse(".dockerignore", &text).map_err(|errors| anyhow!("{errors}"))
 }
 
-/// Goes through all that is not ignored, and the folders that it is in.
+/// Visits every entry that is not ignored, preceded by its parent directories.
 fn each(
     held: &Held,
     ignore: &Ignore,
     mut take: impl FnMut(&Entry) -> io::Result<()>,
 ) -> io::Result<()> {
     let mut walk = Walk::new(&held.folder);
-    // What the rules say of each folder on the way; and those that are left out until something in them is not.
+    // Match state of each ancestor. An ignored ancestor's entry is deferred until a descendant is
+    // included.
     let mut above: Vec<(Matches, Option<Entry>)> = Vec::new();
     while let Some(entry) = walk.next()? {
         above.truncate(entry.path.components().count() - 1);
@@ -137,7 +140,7 @@ fn about(path: &Path, error: io::Error) -> io::Error {
     }
 }
 
-/// A context, written as messages.
+/// A writer that streams one context as build request messages.
 struct Messages<'a> {
     context: &'a str,
     requests: &'a Sender<BuildRequest>,
@@ -163,7 +166,7 @@ impl Messages<'_> {
         self.requests.blocking_send(message).map_err(|_| ErrorKind::BrokenPipe.into())
     }
 
-    /// Says that there is no more of it.
+    /// Flushes the buffer and sends the empty message that terminates the context.
     fn finish(mut self) -> io::Result<()> {
         self.flush()?;
         self.send()
@@ -192,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_archive_has_what_dockerignore_leaves_with_the_folders_that_it_is_in() {
+    fn archive_honors_dockerignore_and_includes_parents() {
         let dir = tempfile::tempdir().unwrap();
         for file in ["app/main.c", "out/deep/a.o", "out/deep/keep", "target/x", "Dockerfile"] {
             let path = dir.path().join(file);
@@ -240,6 +243,6 @@ mod tests {
         let part = |name: &str, data: &str| (name.to_owned(), data.as_bytes().to_vec());
         assert_eq!(sent, [part("", "one"), part("", ""), part("more", "two"), part("more", "")]);
         let again = send(&contexts, &tokio::sync::mpsc::channel(8).0, &answers, false).unwrap_err();
-        assert!(again.to_string().contains("can be read once"));
+        assert!(again.to_string().contains("can only be read once"));
     }
 }

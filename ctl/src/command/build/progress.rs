@@ -1,4 +1,4 @@
-//! What people and programs see of builds while they run.
+//! Displays build progress in human-readable or JSON form.
 
 mod json;
 mod plain;
@@ -14,45 +14,45 @@ use shoal_proto::v1::build_progress::Progress;
 use crate::ui::output::{self, Frame};
 use steps::Steps;
 
-/// No eye sees more pictures.
+/// Minimum interval between terminal redraws.
 const REFRESH: Duration = Duration::from_millis(50);
 
-/// How it is shown.
+/// Progress output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub(in crate::command) enum Style {
-    /// tty on a terminal, else plain
+    /// Use tty on a terminal, otherwise plain
     #[default]
     Auto,
-    /// A line for whatever happens
+    /// Print one line per event
     Plain,
-    /// Drawn anew in its place
+    /// Update the display in place
     Tty,
-    /// BuildKit's events, as JSON
+    /// Print BuildKit-compatible JSON events
     Rawjson,
-    /// The events of the API, as JSON
+    /// Print Shoal API events as JSON
     Json,
-    /// Only what is wrong
+    /// Print only errors
     #[value(alias = "none")]
     Quiet,
 }
 
-/// Shows several builds at once.
+/// Progress display for one or more concurrent builds.
 pub(super) struct Display {
     style: Style,
     started: SystemTime,
     steps: Steps,
-    /// Of [`Style::Plain`]: the steps whose names are told.
+    /// Whether each step's name has been printed, for [`Style::Plain`].
     begun: Vec<bool>,
     frame: Frame,
     drawn: Option<Instant>,
 }
 
 impl Display {
-    /// `names`: of the builds, where there are several.
+    /// Creates a display. `names` labels the builds if there are several.
     pub(super) fn new(style: Style, names: Vec<String>) -> Self {
         let style = match style {
             Style::Auto if output::on_terminal() => Style::Tty,
-            // There is nothing to draw on, or whoever is there wants no drawings.
+            // There is no terminal, or the user has disabled terminal drawing.
             Style::Auto | Style::Tty if !output::on_terminal() => Style::Plain,
             style => style,
         };
@@ -78,7 +78,7 @@ impl Display {
         }
     }
 
-    /// Draws how things are by now, unless that was done just before.
+    /// Redraws the terminal display, at most once per refresh interval.
     pub(super) fn draw(&mut self) {
         let is_fresh = self.drawn.is_some_and(|at| at.elapsed() < REFRESH);
         if self.style == Style::Tty && !self.steps.all.is_empty() && !is_fresh {
@@ -93,7 +93,7 @@ impl Display {
         self.frame.draw(&tty::picture(&self.steps, self.started, now, size, whole));
     }
 
-    /// Leaves the last picture where it is.
+    /// Draws the final frame and leaves it on screen.
     pub(super) fn end(&mut self) {
         if self.style == Style::Tty && !self.steps.all.is_empty() {
             self.picture(true);
@@ -101,7 +101,7 @@ impl Display {
     }
 }
 
-/// `0.3s`
+/// Formats a duration as `0.3s`.
 fn seconds(time: Duration) -> String {
     format!("{:.1}s", time.as_secs_f64())
 }

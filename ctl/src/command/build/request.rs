@@ -1,4 +1,4 @@
-//! One build, asked of the agent.
+//! Runs one build request against the agent.
 
 use std::thread;
 
@@ -18,13 +18,14 @@ use super::export::Sink;
 use super::pack;
 use super::run::{Destination, Job};
 
-/// Messages under way.
+/// Capacity of the request channel, in messages.
 const BACKLOG: usize = 8;
 
-/// Builds it. When this is dropped, the agent stops.
+/// Runs a build and forwards its progress. Dropping the future cancels the build.
 ///
 /// # Errors
-/// The agent's words as a [`Status`], or what is wrong here.
+///
+/// Returns the agent's error as a [`Status`], or a local I/O error.
 pub(super) async fn call(
     mut builds: BuildsClient<Channel>,
     number: usize,
@@ -35,7 +36,7 @@ pub(super) async fn call(
     let mut sink = Sink::open(&destination.export.target, &destination.foreign)?;
     let mut spec = job.spec;
     spec.output = Some(BuildOutput { kind: destination.export.kind.into() });
-    // What can't be sent twice is sent at once, and then all of it.
+    // A streamed archive cannot be replayed, so upload all contexts on the first attempt.
     let mut sent = job.contexts.values().any(|source| matches!(source, Source::Archive(_)));
     let done = loop {
         let attempt = Attempt { builds: &mut builds, spec: &spec, contexts: &job.contexts, sent };
@@ -52,12 +53,13 @@ struct Attempt<'a> {
     builds: &'a mut BuildsClient<Channel>,
     spec: &'a BuildSpec,
     contexts: &'a Contexts,
-    /// Folders are sent to the agent.
+    /// Whether directories are uploaded instead of read in place by the agent.
     sent: bool,
 }
 
 impl Attempt<'_> {
-    /// None: the agent is on another host, or sees other folders, and can't read them where they are.
+    /// Runs one attempt. Returns `None` if the agent cannot access the directories directly, so
+    /// that they must be uploaded.
     async fn run(
         self,
         sink: &mut Sink,
@@ -71,10 +73,10 @@ impl Attempt<'_> {
         let (answer, answers) = std::sync::mpsc::channel();
         if self.sent {
             let (contexts, is_fresh) = (self.contexts.clone(), self.spec.no_cache);
-            // Nobody waits for it: who presses Ctrl-C while standard input says nothing is done.
+            // The thread is detached so that Ctrl-C works while it is blocked on stdin.
             thread::spawn(move || {
                 if let Err(error) = pack::send(&contexts, &requests, &answers, is_fresh) {
-                    // Gone: the build is over anyway.
+                    // If the receiver is closed, the build has already finished.
                     let _ = failed.send(error);
                 }
             });
@@ -95,7 +97,7 @@ impl Attempt<'_> {
                     None => {}
                 }
             }
-            bail!("the agent ended the build without a word")
+            bail!("the agent closed the build stream without a result")
         };
         let worked = tokio::select! {
             biased;
@@ -114,7 +116,8 @@ impl Attempt<'_> {
 
     fn request(&self) -> anyhow::Result<BuildSpec> {
         let mut spec = self.spec.clone();
-        // One reader, wherever the agent is. What is wrong with the file that one tells, if the build needs the folder.
+        // Always read `.dockerignore` on the client. If that fails, the agent reports the error
+        // when the build needs the directory.
         if let Some(Source::Folder(held)) = self.contexts.get("") {
             spec.ignore = spec.ignore.or_else(|| held.rules().ok());
         }

@@ -1,4 +1,4 @@
-//! Builds images side by side, and shows how they get on.
+//! Runs builds concurrently and displays their progress.
 
 use std::cell::RefCell;
 use std::num::NonZeroUsize;
@@ -22,9 +22,9 @@ use crate::host::credentials;
 use crate::host::untrusted_path::Foreign;
 use crate::ui::output;
 
-/// How often the time of what runs is drawn.
+/// Interval at which elapsed times are redrawn.
 const TICK: Duration = Duration::from_millis(100);
-/// Ctrl-C, in a shell's numbers.
+/// Exit code after Ctrl-C (128 + SIGINT).
 const INTERRUPTED: u8 = 130;
 
 /// A build whose contexts come from this machine.
@@ -45,7 +45,7 @@ impl Destination {
     }
 }
 
-/// The user's logins at the registries that it names, and his proxies.
+/// Adds the user's proxy settings and the credentials for the registries that the build references.
 fn log_in(job: &mut Job) {
     for (name, value) in credentials::proxies() {
         job.spec.args.entry(name).or_insert(value);
@@ -58,7 +58,7 @@ fn log_in(job: &mut Job) {
     let lists = [&spec.tags, &spec.cache_from, &spec.cache_to].into_iter().flatten();
     let named = lists.chain(spec.args.values()).chain(&spec.dockerfile).map(String::as_str);
     let named: Vec<&str> = named.chain(images).collect();
-    // What a Dockerfile names that is elsewhere nobody knows.
+    // A Dockerfile that was not read locally could reference any registry.
     let is_known = spec.dockerfile.is_some();
     let is_named = |registry: &str| named.iter().any(|text| text.contains(registry));
     job.spec.logins = credentials::at(|registry| !is_known || is_named(registry));
@@ -71,7 +71,7 @@ fn plain_lines(message: &str) -> String {
 
 fn format_warning(job: &Job, warning: &BuildWarning) -> String {
     let BuildWarning { rule, message, line, column } = warning;
-    // It is not about the Dockerfile.
+    // Warnings without a rule have no Dockerfile location.
     if rule.is_empty() {
         return message.clone();
     }
@@ -82,19 +82,20 @@ fn format_warning(job: &Job, warning: &BuildWarning) -> String {
     format!("{name}:{line}:{}: {rule}: {message}", (*column).max(1))
 }
 
-/// What has come of it.
+/// The result of running a set of builds.
 pub(in crate::command) enum Outcome {
-    /// What was made, in the order of the jobs.
+    /// The build results, in job order.
     Done(Vec<BuildDone>),
-    /// There is nothing to go on with.
+    /// The builds were interrupted or `--check` found problems. The command should exit with this
+    /// code.
     Ended(ExitCode),
 }
 
-/// Builds them all, each when those are done that it needs, and no more than `most` at once. The first one that fails
-/// stops the others.
+/// Runs the jobs in dependency order, at most `most` at a time. The first failure cancels the rest.
 ///
 /// # Errors
-/// Why one can't be built.
+///
+/// Returns an error if a build fails or the jobs have a dependency cycle.
 pub(in crate::command) async fn build(
     client: &Client,
     mut jobs: Vec<Job>,
@@ -145,7 +146,7 @@ pub(in crate::command) async fn build(
     }
 }
 
-/// Says what there is to say in the end.
+/// Prints the final summary: warnings, and either check results or built images.
 fn tell(
     jobs: &[Job],
     kind: Kind,
@@ -185,7 +186,7 @@ fn tell(
         for (job, done) in jobs.iter().zip(&made).filter(|_| kind == Kind::Image) {
             let id = done.id.strip_prefix("sha256:").unwrap_or(&done.id);
             let names = if job.spec.tags.is_empty() {
-                "an image without a name".to_owned()
+                "an untagged image".to_owned()
             } else {
                 job.spec.tags.join(", ")
             };

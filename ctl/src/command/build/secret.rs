@@ -1,4 +1,4 @@
-//! Secrets and ssh agents that commands of a build may have: `--secret` and `--ssh`.
+//! Parses `--secret` and `--ssh`, which expose secrets and SSH agents to build steps.
 
 use std::env;
 use std::fs;
@@ -14,12 +14,12 @@ use shoal_proto::v1::{BuildSecret, BuildSsh};
 use crate::command::container::mount::fields;
 use crate::host::untrusted_path::{Foreign, How};
 
-/// Bytes of the largest, as Docker has it.
+/// Maximum size of a build secret in bytes, as in Docker.
 const MOST: usize = 500 << 10;
-/// Where ssh finds its agent (ssh-agent(1)).
+/// Environment variable that holds the SSH agent's socket path (ssh-agent(1)).
 const AGENT: &str = "SSH_AUTH_SOCK";
 
-/// What `--secret` names.
+/// A parsed `--secret` option.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::command) struct Named {
     id: String,
@@ -30,11 +30,12 @@ pub(in crate::command) struct Named {
 enum Where {
     File(String),
     Variable(String),
-    /// The variable that is called as the secret is, if there is one, else the file.
+    /// The environment variable named after the secret if it is set, otherwise the file of that
+    /// name.
     Either,
 }
 
-/// `id=NAME[,src=FILE|,env=VARIABLE]`
+/// Parses `id=NAME[,src=FILE|,env=VARIABLE]`.
 pub(super) fn parse(text: &str) -> Result<Named, String> {
     let (mut id, mut file, mut variable, mut is_variable) = (String::new(), None, None, false);
     for field in fields(text) {
@@ -44,11 +45,11 @@ pub(super) fn parse(text: &str) -> Result<Named, String> {
             ("src" | "source", _) => file = Some(value.to_owned()),
             ("env", _) => variable = Some(value.to_owned()),
             ("type", "file" | "env") => is_variable = value == "env",
-            _ => return Err(format!("{field:?} is unknown; there are id=, src= and env=")),
+            _ => return Err(format!("unknown field {field:?}; valid fields: id=, src= and env=")),
         }
     }
     if id.is_empty() {
-        return Err("it needs id=NAME, by which RUN --mount=type=secret asks for it".to_owned());
+        return Err("id=NAME is required and must match the id in RUN --mount=type=secret".to_owned());
     }
     let source = match (variable, file) {
         (Some(variable), _) => Where::Variable(variable),
@@ -76,7 +77,7 @@ impl Named {
     }
 }
 
-/// What a file has for the secret of that name.
+/// Reads the data of secret `id` from `file`, enforcing the size limit.
 pub(in crate::command) fn data(
     id: &str,
     path: &str,
@@ -84,14 +85,14 @@ pub(in crate::command) fn data(
 ) -> anyhow::Result<Vec<u8>> {
     let mut data = Vec::new();
     let file = file.and_then(|file| file.take(MOST as u64 + 1).read_to_end(&mut data));
-    file.with_context(|| format!("secret {id}: can't read {path}"))?;
+    file.with_context(|| format!("secret {id}: cannot read {path}"))?;
     if data.len() > MOST {
-        bail!("secret {id}: {path} is too large; {} KiB are the most", MOST >> 10);
+        bail!("secret {id}: {path} is too large; the maximum is {} KiB", MOST >> 10);
     }
     Ok(data)
 }
 
-/// `default`, `NAME=SOCKET`; without a socket it is the caller's ssh agent.
+/// Resolves an `--ssh` entry to a socket. An empty `socket` selects the caller's SSH agent.
 pub(in crate::command) fn ssh(
     id: &str,
     socket: &str,
@@ -103,15 +104,17 @@ pub(in crate::command) fn ssh(
         })?,
         socket => socket.to_owned(),
     };
-    let missing = || format!("ssh {id}: can't find {socket}");
+    let missing = || format!("ssh {id}: cannot find {socket}");
     let found = foreign.find(Path::new(&socket), How::Follow).with_context(missing)?;
     let stat = found.stat().with_context(missing)?;
     if kind(stat) != FileType::Socket {
         bail!(
-            "ssh {id}: {socket} is no socket; give a key to an agent with \"ssh-add {socket}\", and name none"
+            "ssh {id}: {socket} is not a socket; if it is a key, run \"ssh-add {socket}\" and \
+             omit the path"
         );
     }
-    // The agent follows no link on the way: one that is put there meanwhile would lead to any socket.
+    // Send the resolved path. The agent follows no symlinks, because one swapped in later could
+    // point to any socket (TOCTOU).
     Ok(BuildSsh {
         id: id.to_owned(),
         socket: found.real.display().to_string(),
@@ -127,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_in_a_file_or_a_variable() {
+    fn reads_secret_from_file_or_variable() {
         let of = |text: &str| parse(text).unwrap().source;
         assert_eq!(of("id=a,src=/b"), Where::File("/b".to_owned()));
         assert_eq!(of("type=env,id=a,src=B"), Where::Variable("B".to_owned()));
@@ -152,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_socket_is_an_ssh_agent() {
+    fn ssh_agent_must_be_a_socket() {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name).display().to_string();
         let _listener = UnixListener::bind(path("agent")).unwrap();

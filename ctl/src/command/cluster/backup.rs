@@ -1,4 +1,4 @@
-//! `ctl cluster backup`.
+//! Implements `ctl cluster backup`, which saves the cluster state to a file.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ use crate::ui::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct Backup {
-    /// Where to; it holds the cluster's keys and secrets, and is for its owner alone
+    /// File to write. It contains the cluster's keys and secrets, and is readable only by its owner
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }

@@ -1,4 +1,4 @@
-//! `ctl cluster ca`.
+//! Implements `ctl cluster ca`, which displays or rotates the root CA.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::host::untrusted_path::Foreign;
 use crate::stream_resume::ask_again;
 use crate::ui::output;
 
-/// How often to look how far a rotation is.
+/// Interval between checks of a rotation's progress.
 const LOOK: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Args)]
@@ -23,20 +23,22 @@ pub(crate) struct Ca {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Replace the root, and all nodes' certificates with it, while everything goes on. Join tokens
-    /// change with it; a node that is down holds the last step up until it is back or is removed
+    /// Rotate the root CA and all node certificates without downtime
+    ///
+    /// Join tokens also change. The rotation cannot finish until every node that is down has
+    /// returned or been removed.
     Rotate(Rotate),
 }
 
 #[derive(Debug, Args)]
 struct Rotate {
-    /// Certificate of an authority of your own, as PEM
+    /// Path to the PEM-formatted root CA certificate to use
     #[arg(long, value_name = "FILE", requires = "ca_key")]
     ca_cert: Option<PathBuf>,
-    /// Its key, as PEM
+    /// Path to the PEM-formatted root CA key to use
     #[arg(long, value_name = "FILE", requires = "ca_cert")]
     ca_key: Option<PathBuf>,
-    /// Don't wait until it is done
+    /// Exit immediately instead of waiting for the rotation to finish
     #[arg(short, long)]
     detach: bool,
 }
@@ -53,7 +55,7 @@ pub(super) async fn run(client: &mut Client, command: Ca) -> anyhow::Result<()> 
     let read = |path: &Option<PathBuf>| match path {
         None => Ok(String::new()),
         Some(path) => {
-            Foreign::default().text(path).with_context(|| format!("can't read {}", path.display()))
+            Foreign::default().text(path).with_context(|| format!("cannot read {}", path.display()))
         }
     };
     let request =
@@ -65,7 +67,7 @@ pub(super) async fn run(client: &mut Client, command: Ca) -> anyhow::Result<()> 
     output::lines(root.trim())
 }
 
-/// Until the rotation is done, with a word each time that it waits for other nodes.
+/// Waits for the rotation to finish, printing the pending nodes whenever they change.
 async fn wait(client: &mut Client) -> anyhow::Result<()> {
     let mut told = String::new();
     loop {
@@ -85,8 +87,8 @@ async fn wait(client: &mut Client) -> anyhow::Result<()> {
 
 fn progress(cluster: &GetClusterResponse) -> String {
     match cluster.waiting_for.as_slice() {
-        [] => "the root is being replaced".to_owned(),
-        nodes => format!("the root is being replaced; waiting for {}", nodes.join(", ")),
+        [] => "rotating the root CA".to_owned(),
+        nodes => format!("rotating the root CA; waiting for {}", nodes.join(", ")),
     }
 }
 

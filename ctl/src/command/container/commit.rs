@@ -1,4 +1,4 @@
-//! `ctl commit`.
+//! Implements `ctl commit`, which creates an image from a container.
 
 use std::process::ExitCode;
 
@@ -8,29 +8,29 @@ use shoal_proto::v1::CommitContainerRequest;
 use crate::client::Client;
 use crate::ui::output;
 
-/// Make an image of a container: of its image, of what was written since, and of how it was run. What is in
-/// volumes stays out.
+/// Create a new image from a container's changes and configuration. Data in volumes is not
+/// included.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  ctl commit web web:patched\n  ctl commit -c 'CMD [\"/bin/app\"]' -c 'ENV A=b' -m 'with tools' web web:2"
 )]
 pub(crate) struct Commit {
-    /// The container
+    /// Container name or ID
     container: String,
-    /// Name of the image: NAME[:TAG]; without one it has its id alone
+    /// Image name (NAME[:TAG]); the image is untagged if omitted
     #[arg(default_value = "", hide_default_value = true)]
     image: String,
-    /// Instruction of a Dockerfile that changes how the image is run: CMD, ENTRYPOINT, ENV, EXPOSE, HEALTHCHECK,
-    /// LABEL, ONBUILD, STOPSIGNAL, USER, VOLUME, WORKDIR
+    /// Apply a Dockerfile instruction to the image (CMD, ENTRYPOINT, ENV, EXPOSE, HEALTHCHECK,
+    /// LABEL, ONBUILD, STOPSIGNAL, USER, VOLUME, WORKDIR)
     #[arg(short, long, value_name = "INSTRUCTION")]
     change: Vec<String>,
-    /// Who has made it
+    /// Author of the image
     #[arg(short, long, default_value = "", hide_default_value = true)]
     author: String,
-    /// What the image's history says
+    /// Commit message
     #[arg(short, long, default_value = "", hide_default_value = true)]
     message: String,
-    /// Whether the container's processes stand still meanwhile
+    /// Pause the container during the commit
     #[arg(short, long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true")]
     pause: bool,
 }

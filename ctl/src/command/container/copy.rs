@@ -1,4 +1,4 @@
-//! `ctl cp`.
+//! Implements `ctl cp`, which copies files to and from containers.
 
 mod pack;
 pub(in crate::command) mod unpack;
@@ -23,9 +23,9 @@ use crate::host::untrusted_path::Foreign;
 use pack::pack;
 use unpack::Unpack;
 
-/// Bytes in one message.
+/// Target size in bytes of an archive message.
 const CHUNK: usize = 64 << 10;
-/// Messages under way.
+/// Number of archive messages buffered in a channel.
 const BACKLOG: usize = 8;
 
 /// Copy files between a container and this machine.
@@ -34,20 +34,22 @@ const BACKLOG: usize = 8;
     after_help = "Examples:\n  ctl cp web:/etc/app.conf .\n  ctl cp ./site/. web:/srv/site\n  tar -c x | ctl cp - web:/srv"
 )]
 pub(crate) struct Copy {
-    /// Keep owners and groups, and here, as tar does for root, also devices and the bits that
-    /// let a program run as its owner. Without it these are left out: others here could use them.
-    /// In a container only root's programs keep those bits without it, and not in a mount
+    /// Archive mode: preserve owners, groups, setuid/setgid bits and device nodes
+    ///
+    /// By default, copying out of a container drops devices and setuid/setgid bits, because other
+    /// local users could exploit them. Copying into a container keeps those bits only on root-owned
+    /// files outside mounts.
     #[arg(short, long)]
     archive: bool,
-    /// Copy what a link at the source's end points at
+    /// Follow the source path if it is a symlink
     #[arg(short = 'L', long)]
     follow_link: bool,
-    /// Show no progress, which is so anyway
+    /// Ignored; progress is never shown
     #[arg(short, long, hide = true)]
     quiet: bool,
-    /// CONTAINER:PATH, a path here, or - for a tar archive
+    /// CONTAINER:PATH, a local path, or - to read a tar archive from STDIN
     source: String,
-    /// CONTAINER:PATH, a path here, or - for a tar archive
+    /// CONTAINER:PATH, a local path, or - to write a tar archive to STDOUT
     target: String,
 }
 
@@ -56,7 +58,7 @@ enum Side<'a> {
     Here(&'a str),
 }
 
-/// A path that begins with a slash or a dot is one here, whatever colons it has.
+/// Parses a copy operand. A path that starts with `/` or `.` is local even if it contains colons.
 fn side(text: &str) -> Side<'_> {
     match text.split_once(':') {
         Some((container, path)) if !text.starts_with(['/', '.']) && !container.is_empty() => {
@@ -74,9 +76,9 @@ pub(super) async fn run(client: &mut Client, args: Copy) -> anyhow::Result<ExitC
         (Side::Here(source), Side::Container(container, path)) => {
             to(client, source, container, path, &args).await
         }
-        (Side::Here(_), Side::Here(_)) => bail!("neither side is a container: CONTAINER:PATH"),
+        (Side::Here(_), Side::Here(_)) => bail!("the source or the target must be a container path (CONTAINER:PATH)"),
         (Side::Container(..), Side::Container(..)) => {
-            bail!("containers can't be copied between: go by way of a path here")
+            bail!("copying between containers is not supported; copy to a local path first")
         }
     }
 }
@@ -121,7 +123,8 @@ async fn from(
             }
             Some(FromPart::Data(data)) if target == "-" => io::stdout().write_all(&data)?,
             Some(FromPart::Data(data)) => {
-                // Blocks while the disk is behind. Gone: the unpacking has failed and says why.
+                // Blocks while the extractor is behind. If it has failed, its error is returned
+                // below.
                 let sent = tokio::task::block_in_place(|| sender.send(data));
                 if sent.is_err() {
                     break;
@@ -138,7 +141,7 @@ async fn from(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Messages, read as a file.
+/// A [`Read`] adapter over a channel of byte chunks.
 pub(in crate::command) struct Chunks {
     chunks: std::sync::mpsc::Receiver<Vec<u8>>,
     current: Vec<u8>,
@@ -165,7 +168,7 @@ impl Read for Chunks {
     }
 }
 
-/// Whether a folder's contents are copied and not itself, as in Docker: `site/.`, and `.` alone.
+/// Returns whether `source` selects a directory's contents, as `site/.` and `.` do in Docker.
 fn means_contents(source: &str) -> bool {
     let path = source.trim_end_matches('/');
     path == "." || path.ends_with("/.")
@@ -181,7 +184,7 @@ async fn to(
     let contents = means_contents(source);
     let from_archive = source == "-";
     if !from_archive {
-        fs::symlink_metadata(source).with_context(|| format!("can't copy {source}"))?;
+        fs::symlink_metadata(source).with_context(|| format!("cannot copy {source}"))?;
     }
     let header = CopyToHeader {
         container: container.to_owned(),
@@ -206,13 +209,13 @@ async fn to(
     let packed = packing.await?;
     match copied {
         Ok(_) => packed?,
-        // The agent's reason is the first one.
+        // The agent's error takes precedence.
         Err(status) => return Err(status.into()),
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// A file, written as messages.
+/// A [`Write`] adapter that sends its data as request messages.
 struct Messages {
     sender: mpsc::Sender<CopyToContainerRequest>,
     buffer: Vec<u8>,
@@ -242,7 +245,7 @@ mod tests {
     use super::means_contents;
 
     #[test]
-    fn a_dot_at_the_end_means_what_is_in_a_folder() {
+    fn trailing_dot_selects_directory_contents() {
         for (source, expected) in [
             (".", true),
             ("./", true),

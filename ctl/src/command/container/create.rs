@@ -1,4 +1,4 @@
-//! `ctl create`, and the first half of `ctl run`.
+//! Creates containers for `ctl create` and `ctl run`.
 
 use std::fs;
 use std::io::{self, Write};
@@ -16,7 +16,7 @@ use crate::host::credentials;
 use crate::host::untrusted_path::{Foreign, Found, How};
 use crate::ui::output;
 
-/// Make a container without starting it.
+/// Create a new container without starting it.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Create {
@@ -30,14 +30,14 @@ pub(super) async fn run(client: &mut Client, args: Create) -> anyhow::Result<Exi
     Ok(ExitCode::SUCCESS)
 }
 
-/// Makes it; returns it with its configuration.
+/// Creates a container and returns the agent's response with the final configuration.
 pub(super) async fn create(
     client: &mut Client,
     options: Options,
     change: impl FnOnce(&mut ContainerConfig),
 ) -> anyhow::Result<(CreateContainerResponse, ContainerConfig)> {
     let pull = options.pull.clone();
-    // Opened first: a file that can't be written must not leave a container.
+    // Open the ID file first so that a failure does not leave a container behind.
     let id_file = options.cidfile.as_deref().map(IdFile::new).transpose()?;
     options.moot.tell();
     let (others, platform) = (options.others.clone(), options.platform.clone());
@@ -48,7 +48,7 @@ pub(super) async fn create(
     }
     change(&mut config);
     let spec = config.spec.get_or_insert_default();
-    // What is the user's own goes to no node that he has not named.
+    // Do not send the user's proxy settings or credentials to a node that the user did not choose.
     let is_here = !client.is_elsewhere;
     if is_here {
         add_proxies(&mut spec.env, credentials::proxies());
@@ -67,7 +67,8 @@ pub(super) async fn create(
     Ok((created, config))
 }
 
-/// Those of Docker's settings, by both names that programs look for, unless the container has its own.
+/// Adds the proxies from Docker's `config.json` in lowercase and uppercase, unless the container
+/// already sets them.
 fn add_proxies(env: &mut Vec<String>, proxies: Vec<(String, String)>) {
     for (name, value) in proxies {
         for name in [name.to_lowercase(), name] {
@@ -79,8 +80,8 @@ fn add_proxies(env: &mut Vec<String>, proxies: Vec<(String, String)>) {
     }
 }
 
-/// The file that is to have the container's id. Without a container it goes again, as in Docker: the next one
-/// wants to make it.
+/// The `--cidfile` file. As in Docker, it is removed if no container is created, so that a retry
+/// can create it.
 struct IdFile {
     place: Found,
     file: fs::File,
@@ -89,7 +90,7 @@ struct IdFile {
 
 impl IdFile {
     fn new(path: &Path) -> anyhow::Result<Self> {
-        let failed = || format!("can't make the file {}", path.display());
+        let failed = || format!("cannot create container ID file {}", path.display());
         let place = Foreign::default().find(path, How::KeepLink).with_context(failed)?;
         let file = fs::File::create_new(place.place()).with_context(failed)?;
         Ok(Self { place, file, is_written: false })
@@ -105,7 +106,7 @@ impl IdFile {
 impl Drop for IdFile {
     fn drop(&mut self) {
         if !self.is_written {
-            // Should it stay, the next call says that it is in the way.
+            // If removal fails, the next run reports that the file exists.
             let _ = fs::remove_file(self.place.place());
         }
     }
@@ -116,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_for_an_id_is_there_only_with_a_container() {
+    fn cidfile_is_removed_without_container() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("id");
         drop(IdFile::new(&path).unwrap());
@@ -124,11 +125,11 @@ mod tests {
         IdFile::new(&path).unwrap().finish("abc").unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "abc");
         assert!(IdFile::new(&path).is_err());
-        assert!(path.exists(), "it is another container's");
+        assert!(path.exists(), "another container's ID file must be kept");
     }
 
     #[test]
-    fn proxies_of_the_settings_leave_a_containers_own() {
+    fn configured_proxies_do_not_override_env() {
         let mut env = vec!["http_proxy=http://own".to_owned(), "NO_PROXY".to_owned()];
         let proxy = |name: &str| (name.to_owned(), "http://p".to_owned());
         add_proxies(&mut env, vec![proxy("HTTP_PROXY"), proxy("NO_PROXY")]);

@@ -1,4 +1,4 @@
-//! `ctl diff` and `ctl export`.
+//! Implements `ctl diff` and `ctl export`.
 
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
@@ -12,12 +12,12 @@ use crate::client::Client;
 use crate::host::atomic_file::write_archive;
 use crate::ui::output;
 
-/// Write a container's whole file system as a tar archive.
+/// Export a container's filesystem as a tar archive.
 #[derive(Debug, Args)]
 pub(crate) struct Export {
-    /// The container
+    /// Container name or ID
     container: String,
-    /// Where to [default: standard output]
+    /// Write to a file instead of STDOUT
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
 }
@@ -32,7 +32,7 @@ pub(super) async fn diff(client: &mut Client, container: String) -> anyhow::Resu
 
 pub(super) async fn export(client: &mut Client, args: Export) -> anyhow::Result<ExitCode> {
     if args.output.is_none() && io::stdout().is_terminal() {
-        bail!("an archive is not for a terminal; name a file with -o, or redirect the output");
+        bail!("refusing to write an archive to a terminal; use -o FILE or redirect the output");
     }
     let request = ContainerRequest { container: args.container };
     let chunks = client.containers.export_container(request).await?.into_inner();

@@ -1,4 +1,4 @@
-//! `ctl exec`.
+//! Implements `ctl exec`, which runs a command in a running container.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -17,43 +17,46 @@ use super::session::{self, Input, Session};
 use super::terminal;
 use crate::client::Client;
 
-/// Messages under way.
+/// Capacity of the input channel, in messages.
 const BACKLOG: usize = 4;
 
 /// Run a command in a running container.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Exit code: the command's own; 126 when it can't be executed, 127 when it is not there.\n\nExamples:\n  ctl exec -it web sh\n  ctl exec -u 1000 -e LEVEL=debug web /bin/tool"
+    after_help = "Exit code: the command's exit code, 126 if it cannot be executed, or 127 if it is not \
+         found.\n\
+         \n\
+         Examples:\n  ctl exec -it web sh\n  ctl exec -u 1000 -e LEVEL=debug web /bin/tool"
 )]
 pub(crate) struct Exec {
-    /// Don't wait for it
+    /// Run the command in the background
     #[arg(short, long)]
     detach: bool,
     /// Keep standard input open
     #[arg(short, long)]
     interactive: bool,
-    /// A terminal
+    /// Allocate a pseudo-TTY
     #[arg(short, long)]
     tty: bool,
-    /// User, and group, by name or number: USER[:GROUP]
+    /// Username or UID (format: USER[:GROUP])
     #[arg(short, long, default_value = "", hide_default_value = true)]
     user: String,
     /// Working directory
     #[arg(short, long, value_name = "DIR", default_value = "", hide_default_value = true)]
     workdir: String,
-    /// Set a variable: NAME=VALUE, or NAME for its value here
+    /// Set an environment variable (NAME=VALUE, or NAME to pass the local value)
     #[arg(short, long, value_name = "VARIABLE")]
     env: Vec<String>,
-    /// Read variables from a file
+    /// Read environment variables from a file
     #[arg(long, value_name = "FILE")]
     env_file: Vec<PathBuf>,
-    /// All capabilities, and no seccomp
+    /// Grant all capabilities and disable seccomp
     #[arg(long)]
     privileged: bool,
-    /// Keys that detach from a terminal
+    /// Key sequence for detaching
     #[arg(long, value_name = "KEYS", default_value = "ctrl-p,ctrl-q", value_parser = Keys::parse)]
     detach_keys: Keys,
-    /// The container; all that follows it is the command with its arguments
+    /// Container, followed by the command and its arguments
     #[arg(required = true, num_args = 2.., trailing_var_arg = true, value_names = ["CONTAINER", "COMMAND"])]
     words: Vec<String>,
 }
@@ -84,7 +87,7 @@ pub(super) async fn run(client: &mut Client, args: Exec) -> anyhow::Result<ExitC
         tty: args.tty,
         detach_keys: args.detach_keys.bytes(),
     };
-    // One that comes while the command is being started is for it too.
+    // Also catch signals that arrive while the command is starting.
     let caught = if args.detach { Vec::new() } else { session.catch_signals()? };
     let (input, parts) = mpsc::channel::<Input>(BACKLOG);
     let first = ExecStreamRequest { part: Some(Part::Header(header)) };
@@ -98,7 +101,7 @@ pub(super) async fn run(client: &mut Client, args: Exec) -> anyhow::Result<ExitC
     });
     let requests = tokio_stream::once(first).chain(rest);
     let mut output = client.containers.exec_container(requests).await?.into_inner();
-    // The first message says whether it has started.
+    // The first message reports whether the command started.
     let exec = match output.message().await?.and_then(|event| event.part) {
         Some(Started::StartFailure(failure)) => {
             crate::ui::output::note(format!("error: {}", failure.message));

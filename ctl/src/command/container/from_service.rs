@@ -1,4 +1,5 @@
-//! `ctl run --like SERVICE`: a container of one's own with a service's settings, for a migration or a look around.
+//! Implements `ctl run --like SERVICE`, which runs a standalone container with a service's
+//! settings, for example for migrations or debugging.
 
 mod placement;
 
@@ -16,7 +17,7 @@ use super::links_volumes_from::take;
 use crate::client::Client;
 use placement::Home;
 
-/// What there is to be had of a service.
+/// Container settings copied from a service.
 #[derive(Debug, Default)]
 pub(super) struct Like {
     spec: ContainerSpec,
@@ -26,10 +27,12 @@ pub(super) struct Like {
 }
 
 impl Like {
-    /// Where a node has what the service has, the client asks that one from then on. `own`: what somebody has asked for.
+    /// Loads a service's settings. If its volumes or namespaces are on another node, redirects
+    /// `client` to that node. `own` is the configuration from the command line.
     ///
     /// # Errors
-    /// There is no such service, or its settings have placeholders that mean nothing.
+    ///
+    /// Returns an error if the service does not exist or has invalid template placeholders.
     pub(super) async fn of(
         client: &mut Client,
         service: &str,
@@ -56,7 +59,7 @@ impl Like {
         Ok(like)
     }
 
-    /// `networks`: by their ids.
+    /// Derives container settings from `service`. `networks` is keyed by network ID.
     fn new(
         service: &Service,
         home: &Home,
@@ -66,13 +69,13 @@ impl Like {
         let task = of_service.task.unwrap_or_default();
         let takes_any = takes_any(&task, networks);
         let mut spec = ContainerSpec {
-            // Others look for the service by these, and would find this container.
+            // Clients that look up the service by these names must not reach this container.
             name: String::new(),
             hostname: String::new(),
-            // They go with the service's own command.
+            // Hooks belong to the service's own command.
             post_start: Vec::new(),
             pre_stop: Vec::new(),
-            // Who runs it says so.
+            // These come from the command line.
             tty: false,
             open_stdin: false,
             stdin_once: false,
@@ -86,7 +89,7 @@ impl Like {
             }
         }
         if !takes_any {
-            // A network is for services alone: it is where the first task is.
+            // A network is not attachable, so join the first task's network namespace.
             spec.network_mode = format!("container:{}", home.container(&of_service.name));
         }
         let place = |network: &NetworkSpec| ContainerNetwork {
@@ -109,16 +112,18 @@ impl Like {
         Ok(Self { spec, networks, service: (service.id.clone(), of_service.name) })
     }
 
-    /// Puts it below what somebody has asked for: that takes the place of the service's, and is added to lists.
+    /// Merges the service's settings into `config`. Command-line values override scalars and extend
+    /// lists.
     ///
     /// # Errors
-    /// Never, as both are messages of the same kind.
+    ///
+    /// Does not fail in practice, because both sides are the same protobuf type.
     pub(super) fn apply(self, config: &mut ContainerConfig) -> anyhow::Result<()> {
         let Self { mut spec, networks, service } = self;
         (config.service_id, config.service_name) = service;
         let own = config.spec.take().unwrap_or_default();
         if own.set_command {
-            // An entrypoint of one's own takes the command away, as an image's.
+            // Overriding the entrypoint clears the command, as it does for an image.
             (spec.command, spec.args, spec.set_args) = (Vec::new(), Vec::new(), false);
         }
         if own.set_args {
@@ -158,7 +163,7 @@ impl Like {
     }
 }
 
-/// The networks that the service is on; `networks`: by their ids.
+/// Returns the networks that the task attaches to. `networks` is keyed by ID.
 fn own<'a>(
     task: &'a TaskSpec,
     networks: &'a BTreeMap<String, NetworkSpec>,
@@ -166,12 +171,13 @@ fn own<'a>(
     task.networks.iter().filter_map(move |one| networks.get(&one.network_id))
 }
 
-/// Whether all of them take single containers.
+/// Returns whether all of the task's networks accept standalone containers.
 fn takes_any(task: &TaskSpec, networks: &BTreeMap<String, NetworkSpec>) -> bool {
     own(task, networks).all(|network| network.attachable)
 }
 
-/// What placeholders stand for: the first of the service's tasks, so that its volumes are that one's.
+/// Template context of the service's first task, so that templated volume names resolve to that
+/// task's volumes.
 struct FirstTask<'a> {
     service: &'a Service,
     home: &'a Home,
@@ -198,7 +204,7 @@ impl Facts for FirstTask<'_> {
     }
 
     fn call(&self, function: &str, argument: &str) -> Result<String, String> {
-        Err(format!("{function} {argument:?} is for files of configs"))
+        Err(format!("{function} {argument:?} is only available in config file templates"))
     }
 }
 
@@ -260,19 +266,19 @@ mod tests {
     }
 
     #[test]
-    fn a_container_has_what_the_services_first_task_has() {
+    fn inherits_settings_of_first_task() {
         let (spec, networks) = made(ContainerSpec::default());
         assert_eq!((spec.image.as_str(), spec.user.as_str()), ("shop:1", "app"));
         assert_eq!([spec.command, spec.args].concat(), ["/web", "serve"]);
         assert_eq!(spec.env, ["SLOT=1", "LEVEL=info"]);
         assert_eq!(spec.mounts[0].source, "data-1");
-        assert_eq!(spec.payloads.len(), 2, "secrets and configs too");
+        assert_eq!(spec.payloads.len(), 2, "secrets and configs must be inherited");
         assert_eq!(networks, ["shop_default"]);
-        assert!(spec.hostname.is_empty() && !spec.tty, "nobody finds it in the service's place");
+        assert!(spec.hostname.is_empty() && !spec.tty, "the hostname and TTY must not be inherited");
     }
 
     #[test]
-    fn on_a_network_for_services_alone_it_is_where_the_first_task_is() {
+    fn joins_first_task_on_non_attachable_network() {
         let mut config = ContainerConfig::default();
         like(false).apply(&mut config).unwrap();
         assert_eq!(config.spec.unwrap().network_mode, "container:shop_web.1");
@@ -280,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_besides_goes_before_the_services() {
+    fn command_line_overrides_service() {
         let mount = |target: &str| Mount { target: target.to_owned(), ..Mount::default() };
         let (spec, networks) = made(ContainerSpec {
             args: texts(&["migrate"]),

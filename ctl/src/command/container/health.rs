@@ -1,4 +1,4 @@
-//! Health checks, as `docker run` and `docker service` name their options.
+//! Health check flags, compatible with `docker run` and `docker service`.
 
 use std::time::Duration;
 
@@ -8,31 +8,31 @@ use shoal_proto::api::time::proto_duration;
 use shoal_proto::units::duration;
 use shoal_proto::v1::HealthCheck;
 
-/// The first word of a check that says that there is none.
+/// The health check test value that disables the check.
 const OFF: &str = "NONE";
 
-/// How a container is seen to be well.
+/// Health check flags.
 #[derive(Debug, Args)]
 pub(in crate::command) struct Health {
-    /// Command that tells whether it is well
+    /// Command to run to check health
     #[arg(long, value_name = "COMMAND")]
     health_cmd: Option<String>,
-    /// Time between two checks [default: 30s]
+    /// Time between checks [default: 30s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     health_interval: Option<Duration>,
-    /// How long a check may take [default: 30s]
+    /// Maximum time to allow one check to run [default: 30s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     health_timeout: Option<Duration>,
-    /// While failures don't count [default: 0s]
+    /// Startup period during which failures are not counted [default: 0s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     health_start_period: Option<Duration>,
-    /// Time between two checks in the start period [default: 5s]
+    /// Time between checks during the start period [default: 5s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     health_start_interval: Option<Duration>,
-    /// Failures in a row that make it unhealthy [default: 3]
+    /// Consecutive failures needed to report unhealthy [default: 3]
     #[arg(long, value_name = "TIMES")]
     health_retries: Option<u32>,
-    /// No health check, though the image has one
+    /// Disable the image's health check
     #[arg(
         long,
         conflicts_with_all = [
@@ -44,7 +44,7 @@ pub(in crate::command) struct Health {
 }
 
 impl Health {
-    /// Changes what was given. A command that is empty is the image's.
+    /// Applies the flags that are set to `check`. An empty command selects the image's command.
     pub(in crate::command) fn apply(&self, check: &mut Option<HealthCheck>) {
         if self.no_healthcheck {
             *check = Some(HealthCheck { test: vec![OFF.to_owned()], ..HealthCheck::default() });
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_given_stays() {
+    fn unset_flags_keep_existing_values() {
         let mut check = None;
         health().apply(&mut check);
         assert_eq!(check, None);
@@ -116,7 +116,7 @@ mod tests {
         assert_eq!(made.interval.unwrap().seconds, 1);
         Health { no_healthcheck: true, ..health() }.apply(&mut check);
         assert_eq!(check.clone().unwrap().test, [OFF]);
-        // Other times, and the image's command again.
+        // Setting any other flag re-enables the check with the image's command.
         Health { health_retries: Some(5), ..health() }.apply(&mut check);
         assert!(check.unwrap().test.is_empty());
     }

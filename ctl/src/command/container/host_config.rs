@@ -1,5 +1,5 @@
-//! What a container has of its node, and how far it is kept apart from it: devices, rights,
-//! namespaces, its log. The same for a single one and for a service's.
+//! Host configuration flags shared by standalone containers and services: devices, privileges,
+//! namespaces and logging.
 
 use anyhow::Context;
 use clap::Args;
@@ -10,7 +10,7 @@ use super::options::pairs;
 
 use crate::host::untrusted_path::Foreign;
 
-/// Each that is given takes the place of what there was.
+/// Host configuration flags. Each flag that is set replaces the existing value.
 #[derive(Debug, Args)]
 pub(in crate::command) struct Access {
     /// Domain name
@@ -19,26 +19,26 @@ pub(in crate::command) struct Access {
     /// Size of /dev/shm [default: 64m]
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
     shm_size: Option<i64>,
-    /// Device of the host's: PATH[:PATH IN THE CONTAINER[:rwm]], or a CDI name: VENDOR/CLASS=NAME
+    /// Add a host device (HOST_PATH[:CONTAINER_PATH[:rwm]]) or CDI device (VENDOR/CLASS=NAME)
     #[arg(long, value_parser = device)]
     device: Vec<Given>,
-    /// GPUs, as the node's CDI files name them: all, or "device=0,1"
+    /// GPUs to add, as named in the node's CDI specs ("all" or "device=0,1")
     #[arg(long, value_name = "GPUS", value_parser = gpus)]
     gpus: Option<Gpus>,
-    /// Rule on devices: "c 189:* rwm"
+    /// Add a rule to the cgroup allowed devices list (e.g. "c 189:* rwm")
     #[arg(long, value_name = "RULE")]
     device_cgroup_rule: Vec<String>,
-    /// All capabilities and devices, nothing hidden, no seccomp
+    /// Grant all capabilities and devices, and disable path masking and seccomp
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, value_name = "true|false")]
     privileged: Option<bool>,
-    /// seccomp=FILE|unconfined, no-new-privileges, apparmor=PROFILE, label=LABEL,
-    /// systempaths=unconfined
+    /// Security options (seccomp=FILE|unconfined, no-new-privileges, apparmor=PROFILE, label=LABEL,
+    /// systempaths=unconfined)
     #[arg(long, value_name = "OPTION")]
     security_opt: Vec<String>,
-    /// User namespace: host, or remapped to ids that are nobody's on the host
+    /// User namespace: host, or remapped to use IDs that are unassigned on the host
     #[arg(long, value_name = "MODE")]
     userns: Option<String>,
-    /// Pid namespace: host or container:NAME
+    /// PID namespace: host or container:NAME
     #[arg(long, value_name = "MODE")]
     pid: Option<String>,
     /// IPC namespace: private, shareable, none (without /dev/shm), host or container:NAME
@@ -50,26 +50,30 @@ pub(in crate::command) struct Access {
     /// Cgroup namespace: private or host
     #[arg(long, value_name = "MODE")]
     cgroupns: Option<String>,
-    /// Control group that its own is made in, from the root: with others that share its limits
+    /// Parent cgroup, relative to the cgroup root; containers in it share its limits
     #[arg(long, value_name = "GROUP")]
     cgroup_parent: Option<String>,
-    /// Annotation, for the hooks that devices bring: NAME=VALUE
+    /// Add an annotation, which is passed to device hooks (NAME=VALUE)
     #[arg(long)]
     annotation: Vec<String>,
-    /// How gladly the kernel kills it for want of memory, from -1000 to 1000
+    /// Adjust the OOM killer score (-1000 to 1000)
     #[arg(long, value_name = "NUMBER", allow_hyphen_values = true)]
     oom_score_adj: Option<i32>,
-    /// Where its output goes: json-file, local, journald, none
+    /// Logging driver (json-file, local, journald, none)
     #[arg(long, value_name = "DRIVER")]
     log_driver: Option<String>,
-    /// max-size=20m, max-file=3, tag=NAME; labels=NAME,… and env=NAME,… are what "ctl logs --details" shows
+    /// Log driver options (max-size=20m, max-file=3, tag=NAME; labels=NAME,… and env=NAME,… for
+    /// "ctl logs --details")
     #[arg(long, value_name = "OPTION")]
     log_opt: Vec<String>,
 }
 
 impl Access {
+    /// Applies the flags that are set to `spec`.
+    ///
     /// # Errors
-    /// A profile can't be read.
+    ///
+    /// Returns an error if a seccomp profile cannot be read.
     pub(in crate::command) fn apply(&self, spec: &mut ContainerSpec) -> anyhow::Result<()> {
         fn set<T: Clone>(field: &mut T, given: &Option<T>) {
             if let Some(given) = given {
@@ -113,30 +117,30 @@ impl Access {
     }
 }
 
-/// A device, by its path or by the name that its vendor gives it.
+/// A `--device` value: a host path or a CDI name.
 #[derive(Debug, Clone)]
 enum Given {
     Path(Device),
     Named(String),
 }
 
-/// CDI names.
+/// CDI names of the requested GPUs.
 #[derive(Debug, Clone)]
 struct Gpus(Vec<String>);
 
 fn gpus(text: &str) -> Result<Gpus, String> {
-    // Whoever has made them: their nodes know.
+    // The node determines the vendor.
     let named = |name: &str| format!("gpu={name}");
     let text = text.trim_matches('"');
     match text.strip_prefix("device=") {
         Some(list) if !list.is_empty() => Ok(Gpus(list.split(',').map(named).collect())),
         None if text == "all" => Ok(Gpus(vec![named("all")])),
-        // So many, of those that there are: CDI names them by number from 0.
+        // A count selects the first GPUs, which CDI numbers from 0.
         _ => match text.parse::<u32>() {
             Ok(count @ 1..) => {
                 Ok(Gpus((0..count).map(|index| named(&index.to_string())).collect()))
             }
-            _ => Err(format!("{text:?} is not all, a number, or device=NAME,…")),
+            _ => Err(format!("invalid GPU request {text:?}: expected all, a number, or device=NAME,…")),
         },
     }
 }
@@ -165,14 +169,14 @@ fn device_at(text: &str) -> Result<Device, String> {
     })
 }
 
-/// A profile is read here: the agent has no business with this user's files.
+/// Inlines seccomp profiles. The client reads them so that the agent never opens the user's files.
 fn security(options: &[String]) -> anyhow::Result<Vec<String>> {
     let read = |option: &String| match option.strip_prefix("seccomp=") {
         None | Some("unconfined") => Ok(option.clone()),
         Some(path) => {
             let text = Foreign::default()
                 .text(path)
-                .with_context(|| format!("can't read the seccomp profile {path}"))?;
+                .with_context(|| format!("cannot read the seccomp profile {path}"))?;
             Ok(format!("seccomp={text}"))
         }
     };

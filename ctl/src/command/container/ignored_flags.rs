@@ -1,4 +1,5 @@
-//! Options of Docker's that mean nothing here. They are taken, so that a line with them runs, and say so.
+//! Docker container options that are accepted for compatibility but ignored, in some cases with a
+//! warning.
 
 use clap::Args;
 
@@ -16,26 +17,27 @@ pub(super) struct Moot {
     cpu_rt_period: Option<u64>,
     #[arg(long, hide = true, value_name = "MICROSECONDS")]
     cpu_rt_runtime: Option<u64>,
-    /// There is one kind of volume
+    /// Volume driver (only "local" is supported)
     #[arg(long, hide = true, value_parser = ["local"])]
     volume_driver: Option<String>,
-    /// As on any Linux
+    /// Container isolation technology (only "default" on Linux)
     #[arg(long, hide = true, value_parser = ["", "default"])]
     isolation: Option<String>,
 }
 
 impl Moot {
-    /// Notes, one for each that was given.
+    /// Prints a warning for each ignored option that is set.
     pub(super) fn tell(&self) {
         for (is_given, what) in [
-            (self.runtime.is_some(), "--runtime has no effect: the agent runs containers itself"),
+            (self.runtime.is_some(), "--runtime has no effect: the agent uses its built-in runtime"),
             (
                 self.kernel_memory.is_some(),
-                "--kernel-memory has no effect: the kernel has it no more",
+                "--kernel-memory has no effect: the kernel has removed this limit",
             ),
             (
                 self.cpu_rt_period.is_some() || self.cpu_rt_runtime.is_some(),
-                "--cpu-rt-period and --cpu-rt-runtime have no effect: no group here has real time of its own",
+                "--cpu-rt-period and --cpu-rt-runtime have no effect: container cgroups have no \
+                 real-time CPU budget",
             ),
         ] {
             if is_given {

@@ -1,5 +1,5 @@
-//! Start, stop and the like: the same done to each container that is named. One that can't be
-//! done does not keep the others from it.
+//! Container lifecycle commands such as start, stop and rm. A failure on one container does not
+//! stop the others.
 
 use std::process::ExitCode;
 
@@ -29,53 +29,54 @@ use crate::ui::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct Start {
-    /// Attach to its output, and wait for its end
+    /// Attach STDOUT/STDERR and wait for the container to exit
     #[arg(short, long)]
     attach: bool,
-    /// Bring standard input
+    /// Attach the container's STDIN
     #[arg(short, long)]
     interactive: bool,
-    /// Keys that detach from a container with a terminal
+    /// Key sequence for detaching from a container with a TTY
     #[arg(long, value_name = "KEYS", default_value = "ctrl-p,ctrl-q", value_parser = Keys::parse)]
     detach_keys: Keys,
-    /// The containers
+    /// Container names or IDs
     #[arg(required = true, value_name = "CONTAINER")]
     containers: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Stop {
-    /// Seconds between the stop signal and SIGKILL; -1: no end [default: the container's own, else 10]
+    /// Seconds to wait before killing the container, or -1 to wait indefinitely [default: the
+    /// container's stop timeout, or 10]
     #[arg(short = 't', long, visible_alias = "timeout", value_name = "SECONDS", value_parser = grace, allow_hyphen_values = true)]
     time: Option<ProtoDuration>,
-    /// Signal that asks it to stop [default: the container's own]
+    /// Signal to send to the container [default: the container's stop signal]
     #[arg(short, long, default_value = "", hide_default_value = true)]
     signal: String,
-    /// The containers
+    /// Container names or IDs
     #[arg(required = true, value_name = "CONTAINER")]
     containers: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Kill {
-    /// The signal, by name or number
+    /// Signal to send, by name or number
     #[arg(short, long, default_value = "SIGKILL")]
     signal: String,
-    /// The containers
+    /// Container names or IDs
     #[arg(required = true, value_name = "CONTAINER")]
     containers: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Remove {
-    /// Also those that run: they are killed
+    /// Force the removal of a running container (uses SIGKILL)
     #[arg(short, long)]
     force: bool,
-    /// With their anonymous volumes
+    /// Remove anonymous volumes associated with the container
     #[arg(short, long)]
     volumes: bool,
-    /// The containers
-    // An empty name is a script's mistake, and nothing that -f may take for gone.
+    /// Container names or IDs
+    // An empty name is a script bug, so `-f` must not treat it as already removed.
     #[arg(required = true, value_name = "CONTAINER", value_parser = NonEmptyStringValueParser::new())]
     containers: Vec<String>,
 }
@@ -84,17 +85,17 @@ pub(crate) struct Remove {
 pub(crate) struct Update {
     #[command(flatten)]
     limits: Limits,
-    /// When it ends: no, on-failure[:TIMES], always, unless-stopped
+    /// Restart policy (no, on-failure[:TIMES], always, unless-stopped)
     #[arg(long, value_name = "POLICY", value_parser = restart_policy)]
     restart: Option<ContainerRestartPolicy>,
-    /// The containers
+    /// Container names or IDs
     #[arg(required = true, value_name = "CONTAINER")]
     containers: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Prune {
-    /// Don't ask
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     force: bool,
     #[command(flatten)]
@@ -130,16 +131,17 @@ pub(super) async fn start(client: &mut Client, args: Start) -> anyhow::Result<Ex
     Ok(outcome.code)
 }
 
-/// Shows what the agent has to say of something that it has done to a container.
+/// Prints the warnings in an agent response.
 pub(crate) fn warn(answer: tonic::Response<shoal_proto::v1::ContainerResponse>) {
     for warning in answer.into_inner().warnings {
         output::note(format!("warning: {warning}"));
     }
 }
 
-/// Seconds; below zero, as in Docker, there is no end: of a human life, that is.
+/// Parses a grace period in seconds. As in Docker, a negative value means unlimited (in practice,
+/// 68 years).
 pub(super) fn grace(text: &str) -> Result<ProtoDuration, String> {
-    let seconds: i64 = text.parse().map_err(|_| format!("{text:?} is no number of seconds"))?;
+    let seconds: i64 = text.parse().map_err(|_| format!("invalid number of seconds {text:?}"))?;
     let seconds = if seconds < 0 { i32::MAX.into() } else { seconds };
     Ok(ProtoDuration { seconds, nanos: 0 })
 }
@@ -152,11 +154,11 @@ fn stop_request(args: &Stop, name: &str) -> StopContainerRequest {
     }
 }
 
-/// So many are stopped or removed side by side, as in Docker.
+/// Maximum number of containers stopped or removed concurrently, as in Docker.
 const AT_ONCE: usize = 50;
 
-/// Asks for the same of each container, without waiting for the one before: each may take its whole time. What came of
-/// them is told in the order of the names.
+/// Sends a request for each container concurrently, since each may take its full grace period.
+/// Results are reported in the order of `names`.
 async fn side_by_side<T: Send + 'static, F>(
     client: &Client,
     names: &[String],
@@ -242,7 +244,7 @@ pub(super) async fn remove(client: &mut Client, args: Remove) -> anyhow::Result<
         async move { client.remove_container(request).await }
     };
     side_by_side(client, &containers, ask, |name, removed| match removed {
-        // rm -f is for having it gone.
+        // `rm -f` succeeds if the container does not exist.
         Err(status) if force && status.code() == Code::NotFound => Ok(()),
         removed => outcome.add(removed.map(warn), |()| name.to_owned()),
     })
@@ -261,7 +263,7 @@ pub(super) async fn rename(
 
 pub(super) async fn update(client: &mut Client, args: Update) -> anyhow::Result<ExitCode> {
     if args.limits.is_empty() && args.restart.is_none() {
-        anyhow::bail!("nothing to change; name a limit or a restart policy");
+        anyhow::bail!("nothing to change; specify a resource limit or a restart policy");
     }
     let mut outcome = Outcome::new();
     for name in &args.containers {
@@ -277,7 +279,7 @@ pub(super) async fn update(client: &mut Client, args: Update) -> anyhow::Result<
 }
 
 pub(super) async fn prune(client: &mut Client, args: Prune) -> anyhow::Result<ExitCode> {
-    if !args.force && !confirm("all containers that don't run")? {
+    if !args.force && !confirm("all stopped containers")? {
         return Ok(ExitCode::SUCCESS);
     }
     let mut freed = 0;
@@ -286,7 +288,7 @@ pub(super) async fn prune(client: &mut Client, args: Prune) -> anyhow::Result<Ex
     Ok(code)
 }
 
-/// Adds the room that they took to `freed`.
+/// Removes the matching stopped standalone containers and adds the reclaimed bytes to `freed`.
 pub(in crate::command) async fn remove_stopped(
     client: &mut Client,
     only: &Only,

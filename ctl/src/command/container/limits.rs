@@ -1,22 +1,22 @@
-//! Limits of resources, as `docker run` and `docker update` name them.
+//! Resource limit flags, compatible with `docker run` and `docker update`.
 
 use clap::Args;
 use shoal_proto::ByteSize;
 use shoal_proto::v1::{BlockIo, ContainerLimits, DeviceLimit};
 
-/// What a container may use.
+/// Resource limit flags.
 #[derive(Debug, Default, PartialEq, Args)]
 pub(super) struct Limits {
-    /// Memory: 512m
+    /// Memory limit (e.g. "512m")
     #[arg(short, long, value_name = "SIZE", value_parser = bytes)]
     memory: Option<i64>,
-    /// Memory and swap together; -1: no limit of swap [default: twice the memory]
+    /// Memory plus swap limit; -1 for unlimited swap [default: twice the memory limit]
     #[arg(long, value_name = "SIZE", value_parser = swap, allow_hyphen_values = true)]
     memory_swap: Option<i64>,
-    /// Memory that is kept for it when memory is short
+    /// Memory soft limit
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
     memory_reservation: Option<i64>,
-    /// How gladly its memory is swapped out, from 0 to 100; -1: as the host's (cgroup v1 alone)
+    /// Memory swappiness (0 to 100, or -1 for the host's value; cgroup v1 only)
     #[arg(
         long,
         value_name = "PERCENT",
@@ -24,48 +24,48 @@ pub(super) struct Limits {
         allow_hyphen_values = true
     )]
     memory_swappiness: Option<i64>,
-    /// CPUs: 1.5
+    /// Number of CPUs (e.g. "1.5")
     #[arg(long, value_name = "NUMBER", value_parser = cpus)]
     cpus: Option<i64>,
-    /// Weight of its CPU time beside others' (1024 is the usual)
+    /// CPU shares (relative weight, normally 1024)
     #[arg(short, long, value_name = "WEIGHT")]
     cpu_shares: Option<u64>,
-    /// Microseconds of CPU time in each period; -1: no limit
+    /// CPU CFS quota in microseconds per period; -1 for unlimited
     #[arg(long, value_name = "MICROSECONDS", allow_hyphen_values = true)]
     cpu_quota: Option<i64>,
-    /// Microseconds of a period
+    /// CPU CFS period in microseconds
     #[arg(long, value_name = "MICROSECONDS")]
     cpu_period: Option<u64>,
-    /// CPUs that it may run on: 0-2,4
+    /// CPUs on which to allow execution (e.g. "0-2,4")
     #[arg(long, value_name = "LIST")]
     cpuset_cpus: Option<String>,
-    /// Memory nodes that it may use: 0,1
+    /// NUMA memory nodes to use (e.g. "0,1")
     #[arg(long, value_name = "LIST")]
     cpuset_mems: Option<String>,
-    /// Processes and threads; -1: no limit
+    /// Maximum number of processes and threads; -1 for unlimited
     #[arg(long, value_name = "NUMBER", allow_hyphen_values = true)]
     pids_limit: Option<i64>,
-    /// Weight of its block I/O beside others', from 10 to 1000
+    /// Block I/O relative weight (10 to 1000)
     #[arg(long, value_name = "WEIGHT")]
     blkio_weight: Option<u32>,
 }
 
-/// Rates of block devices, for `run` and `create` alone.
+/// Per-device block I/O flags, accepted only by `run` and `create`.
 #[derive(Debug, Args)]
 pub(super) struct Rates {
-    /// Bytes a second to be read from a device: /dev/sda:10m
+    /// Limit the read rate from a device in bytes per second (e.g. "/dev/sda:10m")
     #[arg(long, value_name = "DEVICE:RATE", value_parser = byte_rate)]
     device_read_bps: Vec<DeviceLimit>,
-    /// Bytes a second to be written to a device: /dev/sda:10m
+    /// Limit the write rate to a device in bytes per second (e.g. "/dev/sda:10m")
     #[arg(long, value_name = "DEVICE:RATE", value_parser = byte_rate)]
     device_write_bps: Vec<DeviceLimit>,
-    /// Reads a second from a device: /dev/sda:100
+    /// Limit the read rate from a device in operations per second (e.g. "/dev/sda:100")
     #[arg(long, value_name = "DEVICE:RATE", value_parser = rate)]
     device_read_iops: Vec<DeviceLimit>,
-    /// Weight of a device's I/O beside others', from 10 to 1000: /dev/sda:500
+    /// Block I/O relative weight for a device, 10 to 1000 (e.g. "/dev/sda:500")
     #[arg(long, value_name = "DEVICE:WEIGHT", value_parser = rate)]
     blkio_weight_device: Vec<DeviceLimit>,
-    /// Writes a second to a device: /dev/sda:100
+    /// Limit the write rate to a device in operations per second (e.g. "/dev/sda:100")
     #[arg(long, value_name = "DEVICE:RATE", value_parser = rate)]
     device_write_iops: Vec<DeviceLimit>,
 }
@@ -79,13 +79,13 @@ fn swap(text: &str) -> Result<i64, String> {
     if text == "-1" { Ok(-1) } else { bytes(text) }
 }
 
-/// In billionths.
+/// Parses a CPU count into nano-CPUs.
 pub(in crate::command) fn cpus(text: &str) -> Result<i64, String> {
     match text.parse::<f64>() {
         // No limit, as in Docker.
         Ok(0.0) => Ok(0),
         Ok(number) if (0.01..1e6).contains(&number) => Ok((number * 1e9).round() as i64),
-        _ => Err(format!("{text:?} is no number of CPUs such as 0.5")),
+        _ => Err(format!("invalid CPU count {text:?}: expected a number such as 0.5")),
     }
 }
 
@@ -103,12 +103,12 @@ fn byte_rate(text: &str) -> Result<DeviceLimit, String> {
 
 fn rate(text: &str) -> Result<DeviceLimit, String> {
     let (path, rate) = split(text)?;
-    let rate = rate.parse().map_err(|_| format!("{rate:?} is no number"))?;
+    let rate = rate.parse().map_err(|_| format!("{rate:?} is not a number"))?;
     Ok(DeviceLimit { path, rate })
 }
 
 impl Limits {
-    /// Whether none was given; 0 is one.
+    /// Returns whether no flag is set. An explicit 0 counts as set.
     pub(super) fn is_empty(&self) -> bool {
         *self == Self::default()
     }

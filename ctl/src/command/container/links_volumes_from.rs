@@ -1,4 +1,4 @@
-//! What a container has of others: their volumes, and names of its own for them.
+//! Implements `--volumes-from` and `--link`.
 
 use clap::Args;
 use shoal_proto::v1::containers_client::ContainersClient;
@@ -11,20 +11,24 @@ use tonic::{Request, Status};
 
 use super::look;
 
-/// Other containers, by name or id.
+/// Flags that refer to other containers by name or ID.
 #[derive(Debug, Clone, Args)]
 pub(super) struct Others {
-    /// Mount what another container on this node has mounted, at the same places: CONTAINER[:ro]
+    /// Mount volumes from another container on this node (CONTAINER[:ro])
     #[arg(long, value_name = "CONTAINER")]
     volumes_from: Vec<String>,
-    /// Another container, by a name of one's own: CONTAINER[:ALIAS]. Names on a network work without
+    /// Add an alias for another container (CONTAINER[:ALIAS]). Names on a shared network resolve
+    /// without a link
     #[arg(long, value_name = "CONTAINER")]
     link: Vec<String>,
 }
 
 impl Others {
+    /// Adds the inherited mounts and the links to `spec`.
+    ///
     /// # Errors
-    /// One of them is not there.
+    ///
+    /// Returns an error if a container does not exist or a mode is invalid.
     pub(super) async fn apply(
         &self,
         client: &mut ContainersClient<Channel>,
@@ -33,7 +37,7 @@ impl Others {
         for text in &self.volumes_from {
             let (name, modes) = text.split_once(':').unwrap_or((text, "rw"));
             if !modes.split(',').all(|mode| ["ro", "rw", "z", "Z"].contains(&mode)) {
-                let words = format!("--volumes-from {text}: the mode is one of ro, rw, z and Z");
+                let words = format!("--volumes-from {text}: the mode must be one of ro, rw, z and Z");
                 return Err(Status::invalid_argument(words));
             }
             let read_only = modes.split(',').any(|mode| mode == "ro");
@@ -48,10 +52,11 @@ impl Others {
     }
 }
 
-/// Adds what a container has mounted. One's own at the same places go before.
+/// Adds the mounts of container `name` to `spec`, skipping targets that are already in use.
 ///
 /// # Errors
-/// There is no such container on this node.
+///
+/// Returns an error if there is no such container on this node.
 pub(super) async fn take(
     client: &mut ContainersClient<Channel>,
     spec: &mut ContainerSpec,
@@ -68,7 +73,8 @@ pub(super) async fn take(
     Ok(())
 }
 
-/// None for a tmpfs, which is one container's alone.
+/// Converts another container's mount for reuse. Returns `None` unless it is a volume or bind
+/// mount.
 fn mount(theirs: ContainerMountInfo, read_only: bool) -> Option<Mount> {
     let (kind, source) = match theirs.r#type.as_str() {
         "volume" => (MountType::Volume, theirs.name),
@@ -81,11 +87,11 @@ fn mount(theirs: ContainerMountInfo, read_only: bool) -> Option<Mount> {
         target: theirs.target,
         read_only: theirs.read_only || read_only,
         subpath: theirs.subpath,
-        // Who asks to read only does so below it as well.
+        // A read-only request also applies to submounts.
         recursive: Some(theirs.recursive)
             .filter(|how| !read_only || how != "writable")
             .unwrap_or_default(),
-        // It is as the other has it, also when that is empty.
+        // Do not populate an inherited volume from the image, even if it is empty.
         no_copy: true,
         taken_over: !theirs.by_name,
         ..Mount::default()
@@ -97,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn volumes_of_another_are_mounted_by_their_names() {
+    fn inherits_volumes_by_name() {
         let theirs = |kind: &str| ContainerMountInfo {
             r#type: kind.to_owned(),
             name: "data".to_owned(),
@@ -110,10 +116,10 @@ mod tests {
         };
         let volume = mount(theirs("volume"), false).unwrap();
         assert_eq!((volume.source.as_str(), volume.no_copy), ("data", true));
-        assert!(!volume.taken_over, "what does not go with the other does not go with this");
+        assert!(!volume.taken_over, "a named volume must not be removed with either container");
         let bind = mount(theirs("bind"), true).unwrap();
         assert_eq!((bind.source.as_str(), bind.read_only), ("/srv", true));
-        assert_eq!((&*volume.subpath, &*bind.recursive), ("part", "disabled"), "and no more");
+        assert_eq!((&*volume.subpath, &*bind.recursive), ("part", "disabled"), "mount restrictions must be inherited");
         assert!(mount(theirs("tmpfs"), false).is_none());
     }
 }

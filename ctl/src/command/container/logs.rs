@@ -1,4 +1,4 @@
-//! `ctl logs`.
+//! Implements `ctl logs`, which prints and follows a container's log.
 
 use std::io;
 use std::process::ExitCode;
@@ -18,32 +18,32 @@ use crate::command::logs::{attributes, before, tail, write};
 use crate::stream_resume::{GAP, Place, Resume, ask_again, is_broken};
 use crate::ui::{output, time};
 
-/// Show what a container has written.
+/// Fetch the logs of a container.
 #[derive(Debug, Args)]
 pub(crate) struct Logs {
-    /// The container
+    /// Container name or ID
     container: String,
-    /// Go on as lines are written, until it ends
+    /// Follow log output until the container exits
     #[arg(short, long)]
     follow: bool,
-    /// Lines from the end, or "all"
+    /// Number of lines to show from the end of the logs, or "all"
     #[arg(short = 'n', long, default_value = "all", value_parser = tail, allow_hyphen_values = true)]
     tail: i64,
-    /// Show when each line was written
+    /// Show timestamps
     #[arg(short, long)]
     timestamps: bool,
-    /// Lines not older than this: a time (2026-01-31T12:00:00Z) or an age (10m)
+    /// Show logs since a timestamp (e.g. "2026-01-31T12:00:00Z") or relative time (e.g. "10m")
     #[arg(long, value_parser = time::since)]
     since: Option<Timestamp>,
-    /// Lines not newer than this: a time or an age
+    /// Show logs before a timestamp or relative time
     #[arg(long, value_parser = time::parse)]
     until: Option<Timestamp>,
-    /// Show the labels and variables that the log's options name: --log-opt labels=…,env=…
+    /// Show the labels and environment variables selected with --log-opt labels=…,env=…
     #[arg(long)]
     details: bool,
 }
 
-/// What `--details` shows before each line.
+/// Formats the attributes that `--details` prints before each line.
 fn details(found: InspectContainerResponse) -> String {
     let spec = found.config.unwrap_or_default().spec.unwrap_or_default();
     let labels = found.summary.unwrap_or_default().labels;
@@ -92,7 +92,7 @@ pub(super) async fn run(client: &mut Client, mut args: Logs) -> anyhow::Result<E
                 return Ok(ExitCode::SUCCESS);
             }
             Err(status) if !(args.follow && is_broken(&status)) => return Err(status.into()),
-            // The agent has gone, and the container has not.
+            // The agent stopped but the container is still running, so reconnect.
             Ok(None) | Err(_) => {
                 if let Some(since) = resume.begin_again() {
                     (request.since, request.tail) = (Some(since), -1);
@@ -107,20 +107,21 @@ pub(super) async fn run(client: &mut Client, mut args: Logs) -> anyhow::Result<E
     }
 }
 
-/// Bytes of a line that goes on in the next entry, but for a letter that was not to be cut.
+/// Minimum length of a log entry that continues in the next entry. Lines are split at 1 MiB, or up
+/// to 3 bytes earlier at a UTF-8 boundary.
 const PIECE: usize = (1 << 20) - 3;
 
-/// What was printed last.
+/// Prints log entries and rejoins lines that span several entries.
 #[derive(Debug, Default)]
 struct Before {
-    /// The stream that has a line without an end.
+    /// The stream whose last printed line has no newline yet.
     open: Option<LogStream>,
-    /// The next entry is the rest of that line.
+    /// Whether the next entry continues that line.
     goes_on: bool,
 }
 
 impl Before {
-    /// A line that a program has not ended has no end here either, unless something comes after it.
+    /// Prints an entry. An unterminated line gets a newline only if unrelated output follows it.
     fn print(
         &mut self,
         entry: &LogEntry,
@@ -146,7 +147,7 @@ impl Before {
     }
 }
 
-/// Whether the log's end is the container's; without an agent to say so, it is not.
+/// Returns whether the container has stopped. Returns `false` if the agent is unreachable.
 pub(super) async fn has_ended(
     client: &mut ContainersClient<Channel>,
     container: &str,
@@ -154,7 +155,7 @@ pub(super) async fn has_ended(
     let found = match look(client, container).await {
         Ok(found) => found,
         Err(status) if is_broken(&status) => return Ok(false),
-        // Removed with its end.
+        // The container was removed when it exited.
         Err(status) if status.code() == Code::NotFound => return Ok(true),
         Err(status) => return Err(status.into()),
     };

@@ -1,4 +1,4 @@
-//! `ctl ps`.
+//! Implements `ctl ps`, which lists containers.
 
 mod ancestor;
 
@@ -23,9 +23,9 @@ use crate::template::quoted;
 use crate::ui::listing::{Row, Table, label, labels};
 use crate::ui::{output, time};
 
-/// What a command is cut to.
+/// Width to which commands are truncated.
 const COMMAND: usize = 20;
-/// The same of what is mounted.
+/// Width to which mount names are truncated.
 const MOUNT: usize = 15;
 
 /// List containers.
@@ -33,24 +33,25 @@ const MOUNT: usize = 15;
 pub(crate) struct List {
     #[command(flatten)]
     ids: Ids,
-    /// Also those that don't run
+    /// Show all containers (default shows only running)
     #[arg(short, long)]
     all: bool,
-    /// So many of the newest, whatever their state; -1: all that run
+    /// Show the n last created containers in any state; -1 shows all running
     #[arg(short = 'n', long, value_name = "NUMBER", allow_hyphen_values = true)]
     last: Option<i64>,
-    /// The newest, whatever its state
+    /// Show the latest created container in any state
     #[arg(short, long)]
     latest: bool,
-    /// Don't cut ids and commands
+    /// Do not truncate output
     #[arg(long)]
     no_trunc: bool,
-    /// Show how much their files take
+    /// Display total file sizes
     #[arg(short, long)]
     size: bool,
-    /// Only those that match: name=PATTERN, id=…, status=…, label=…[=…], ancestor=IMAGE, health=…, exited=CODE,
-    /// volume=…, network=…, publish=PORT, expose=PORT, before=CONTAINER, since=CONTAINER, is-task=true|false; of
-    /// one key, any, but of labels all
+    /// Filter output: name=PATTERN, id=…, status=…, label=…[=…], ancestor=IMAGE, health=…,
+    /// exited=CODE, volume=…, network=…, publish=PORT, expose=PORT, before=CONTAINER,
+    /// since=CONTAINER, is-task=true|false. A repeated key matches any of its values, but all
+    /// labels must match
     #[arg(short, long, value_name = "FILTER", value_parser = filter::parse)]
     filter: Vec<Filter>,
 }
@@ -61,7 +62,7 @@ fn is_up(container: &ContainerSummary) -> bool {
     matches!(status, Running | Paused | Restarting)
 }
 
-/// `Up 5 minutes (healthy)`, as Docker words it.
+/// Formats a status as Docker does, such as `Up 5 minutes (healthy)`.
 fn status(state: &ContainerStateInfo) -> String {
     let since = |stamp: &Option<shoal_proto::Timestamp>| time::ago(stamp.as_ref());
     let up = || state.started_at.as_ref().map(time::age).unwrap_or_default();
@@ -83,7 +84,8 @@ fn status(state: &ContainerStateInfo) -> String {
     }
 }
 
-/// As Docker writes it: arguments with blanks in quotes, then all of it as a text of Go's.
+/// Formats a command as Docker does: single-quotes arguments with spaces, then quotes the result as
+/// a Go string.
 fn command(words: &[String], whole: bool) -> String {
     let word = |(place, word): (usize, &String)| match place > 0 && word.contains(' ') {
         true => format!("'{word}'"),
@@ -98,9 +100,9 @@ pub(super) async fn run(client: &mut Client, args: List) -> anyhow::Result<ExitC
     let last = last.and_then(|last| usize::try_from(last).ok()).filter(|last| *last > 0);
     let mut filters = args.filter;
     let all = args.all || last.is_some() || filter::is_about_all(&filters);
-    // It takes its time, and is looked at where it is shown.
+    // Computing sizes is slow, so do it only if they are displayed.
     let sizes = args.size || args.ids.listing.format.has_field("Size");
-    // One that does not run may be what others are older than.
+    // List all containers, because `before` and `since` may name a stopped container.
     let request = ListContainersRequest { all: true, sizes };
     let mut shown = client.containers.list_containers(request).await?.into_inner().containers;
     name_networks(client, &mut filters, &shown).await;
@@ -115,7 +117,8 @@ pub(super) async fn run(client: &mut Client, args: List) -> anyhow::Result<ExitC
     Ok(ExitCode::SUCCESS)
 }
 
-/// Containers tell their networks by name; `--filter network=` may have the beginning of an id.
+/// Resolves ID prefixes in `network=` filters to names, which is how containers report their
+/// networks.
 async fn name_networks(client: &mut Client, filters: &mut [Filter], shown: &[ContainerSummary]) {
     for Filter { value, .. } in filters.iter_mut().filter(|filter| filter.key == "network") {
         if shown.iter().any(|one| one.networks.contains(value)) {
@@ -123,7 +126,7 @@ async fn name_networks(client: &mut Client, filters: &mut [Filter], shown: &[Con
         }
         let request = GetNetworkRequest { network: value.clone() };
         let found = client.control.get_network(request).await.ok();
-        // What nobody knows has no containers.
+        // An unknown network matches no containers.
         if let Some(spec) = found.and_then(|found| found.into_inner().network?.spec) {
             *value = spec.name;
         }
@@ -147,11 +150,12 @@ pub(in crate::command) const TABLE: Table<'_> = Table {
         ("LocalVolumes", "LOCAL VOLUMES"),
         ("Networks", "NETWORKS"),
     ],
-    // The last one where it was asked for.
+    // The last column is shown only with `--size`.
     shown: &["ID", "Image", "Command", "RunningFor", "Status", "Ports", "Names", "Size"],
 };
 
-/// `12B (virtual 1.5MiB)`, in Docker's words; "0B" where nobody has asked.
+/// Formats sizes as Docker does, such as `12B (virtual 1.5MiB)`, or `0B` if they were not
+/// requested.
 fn size(container: &ContainerSummary) -> String {
     let own = ByteSize(container.own_size.unwrap_or(0));
     match container.whole_size {
@@ -160,7 +164,7 @@ fn size(container: &ContainerSummary) -> String {
     }
 }
 
-/// Its name; or its id, where that is not its any more.
+/// Formats the image name, or the image ID if the name no longer refers to that image.
 fn image(image: &str, whole: bool) -> String {
     match image.starts_with("sha256:") {
         true => short_id(image, whole),

@@ -1,4 +1,4 @@
-//! Mounts, as `-v`, `--mount` and `--tmpfs` take them.
+//! Parses the `-v`, `--mount` and `--tmpfs` flags.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,8 @@ use shoal_proto::v1::{Mount, MountType};
 
 use crate::cli::bool_flag;
 
-/// `[SOURCE:]TARGET[:OPTIONS]`; a source with a slash is a path, else a volume's name.
+/// Parses `[SOURCE:]TARGET[:OPTIONS]`. A source with a slash is a host path; otherwise it is a
+/// volume name.
 pub(super) fn volume(text: &str) -> Result<Mount, String> {
     let parts: Vec<&str> = text.split(':').collect();
     let (source, target, options) = match parts[..] {
@@ -19,7 +20,7 @@ pub(super) fn volume(text: &str) -> Result<Mount, String> {
         _ => return Err(format!("{text:?} is not of the form [SOURCE:]TARGET[:OPTIONS]")),
     };
     if !target.starts_with('/') {
-        return Err(format!("{target:?} is no absolute path in the container"));
+        return Err(format!("mount target {target:?} must be an absolute path"));
     }
     let is_path = source.contains('/') || source == "." || source == "..";
     let mut mount = Mount { target: target.to_owned(), ..Mount::default() };
@@ -37,7 +38,8 @@ pub(super) fn volume(text: &str) -> Result<Mount, String> {
             "ro" => mount.read_only = true,
             "rw" => mount.read_only = false,
             "nocopy" if !is_path => mount.no_copy = true,
-            // Labels of SELinux's, on hosts without it, and how Macs share folders: Docker ignores them too.
+            // Ignore SELinux labels and macOS consistency modes, as Docker does on hosts without
+            // them.
             "z" | "Z" | "cached" | "delegated" | "consistent" => {}
             "private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave" if is_path => {
                 mount.propagation = option.to_owned();
@@ -48,7 +50,7 @@ pub(super) fn volume(text: &str) -> Result<Mount, String> {
     Ok(mount)
 }
 
-/// Options that say the same in other words: of each kind there is one, as in Docker.
+/// Rejects mutually exclusive mount options, as Docker does.
 fn check_kinds(options: &str) -> Result<(), String> {
     const KINDS: [&[&str]; 4] = [
         &["ro", "rw"],
@@ -58,7 +60,7 @@ fn check_kinds(options: &str) -> Result<(), String> {
     ];
     for kind in KINDS {
         if options.split(',').filter(|option| kind.contains(option)).count() > 1 {
-            return Err(format!("{options:?}: give one of {}", kind.join(", ")));
+            return Err(format!("conflicting options {options:?}: specify only one of {}", kind.join(", ")));
         }
     }
     Ok(())
@@ -68,7 +70,7 @@ fn absolute(path: &str) -> Result<String, String> {
     let path: PathBuf = match path.strip_prefix("~/") {
         Some(rest) => match std::env::var_os("HOME") {
             Some(home) => Path::new(&home).join(rest),
-            None => return Err("there is no HOME for ~".to_owned()),
+            None => return Err("cannot expand ~: HOME is not set".to_owned()),
         },
         None => path.into(),
     };
@@ -82,10 +84,10 @@ fn name(text: &str) -> Result<String, String> {
     let good = text.is_empty()
         || text.starts_with(plain)
             && text.chars().all(|c| plain(c) || matches!(c, '_' | '.' | '-'));
-    if good { Ok(text.to_owned()) } else { Err(format!("{text:?} can't be a volume's name")) }
+    if good { Ok(text.to_owned()) } else { Err(format!("invalid volume name {text:?}")) }
 }
 
-/// `type=bind,source=/host,target=/in,readonly`
+/// Parses a `--mount` value such as `type=bind,source=/host,target=/in,readonly`.
 pub(in crate::command) fn mount(text: &str) -> Result<Mount, String> {
     let mut mount = of_task(&fields(text))?;
     if mount.r#type() == MountType::Volume {
@@ -94,7 +96,7 @@ pub(in crate::command) fn mount(text: &str) -> Result<Mount, String> {
     Ok(mount)
 }
 
-/// The parts between commas; in quotes are those that have some themselves, as in Docker:
+/// Splits comma-separated fields. As in Docker, a quoted field may contain commas:
 /// `type=volume,dst=/x,"volume-opt=o=addr=10.0.0.1,ro"`.
 pub(in crate::command) fn fields(text: &str) -> Vec<String> {
     let mut fields = vec![String::new()];
@@ -110,7 +112,7 @@ pub(in crate::command) fn fields(text: &str) -> Vec<String> {
     fields
 }
 
-/// The same where a volume's name may have placeholders.
+/// Parses `--mount` fields, allowing template placeholders in a volume name.
 pub(in crate::command) fn of_task(fields: &[String]) -> Result<Mount, String> {
     let mut mount = Mount::default();
     let mut kind = MountType::Volume;
@@ -133,7 +135,7 @@ pub(in crate::command) fn of_task(fields: &[String]) -> Result<Mount, String> {
             "source" | "src" => mount.source = value.to_owned(),
             "target" | "dst" | "destination" => mount.target = value.to_owned(),
             "readonly" | "ro" => mount.read_only = flag()?,
-            // How Macs share folders: Docker ignores it too.
+            // This option is for macOS file sharing. Docker also ignores it on Linux.
             "consistency" => {}
             "bind-propagation" => mount.propagation = value.to_owned(),
             "bind-nonrecursive" => {
@@ -142,7 +144,7 @@ pub(in crate::command) fn of_task(fields: &[String]) -> Result<Mount, String> {
             "bind-recursive" => match value {
                 "enabled" | "readonly" => mount.recursive.clear(),
                 "disabled" | "writable" => value.clone_into(&mut mount.recursive),
-                _ => return Err("bind-recursive is enabled, disabled, writable or readonly".into()),
+                _ => return Err("bind-recursive must be enabled, disabled, writable or readonly".into()),
             },
             "volume-nocopy" => mount.no_copy = flag()?,
             "volume-subpath" | "image-subpath" => value.clone_into(&mut mount.subpath),
@@ -160,7 +162,7 @@ pub(in crate::command) fn of_task(fields: &[String]) -> Result<Mount, String> {
             "tmpfs-size" => mount.tmpfs_size_bytes = super::limits::bytes(value)?,
             "tmpfs-mode" => {
                 mount.tmpfs_mode = u32::from_str_radix(value, 8)
-                    .map_err(|_| format!("tmpfs-mode {value:?} is no mode such as 1777"))?;
+                    .map_err(|_| format!("invalid tmpfs-mode {value:?}: expected an octal mode such as 1777"))?;
             }
             other => return Err(format!("mount option {other:?} is unknown")),
         }
@@ -178,8 +180,8 @@ pub(in crate::command) fn of_task(fields: &[String]) -> Result<Mount, String> {
         return Err("a mount needs target=, an absolute path in the container".to_owned());
     }
     match kind {
-        // Unlike -v, this never makes the folder.
-        MountType::Bind if mount.source.is_empty() => Err("a bind needs source=".to_owned()),
+        // Unlike `-v`, `--mount` never creates the source directory.
+        MountType::Bind if mount.source.is_empty() => Err("a bind mount requires source=".to_owned()),
         MountType::Bind => {
             mount.source = absolute(&mount.source)?;
             Ok(mount)
@@ -189,15 +191,15 @@ pub(in crate::command) fn of_task(fields: &[String]) -> Result<Mount, String> {
             mount.source = name(&mount.source)?;
             Ok(mount)
         }
-        MountType::Tmpfs if !mount.source.is_empty() => Err("a tmpfs has no source".to_owned()),
+        MountType::Tmpfs if !mount.source.is_empty() => Err("a tmpfs mount cannot have a source".to_owned()),
         MountType::Tmpfs => Ok(mount),
-        MountType::Image if mount.source.is_empty() => Err("an image needs source=".to_owned()),
-        // As in Docker: others run from the same files.
+        MountType::Image if mount.source.is_empty() => Err("an image mount requires source=".to_owned()),
+        // Always read-only, as in Docker, because other containers use the same files.
         MountType::Image => Ok(Mount { read_only: true, ..mount }),
     }
 }
 
-/// An option that begins with a type's name says nothing of mounts of others, and is refused there as in Docker.
+/// Rejects options whose prefix belongs to a different mount type, as Docker does.
 fn check_type(fields: &[String], kind: MountType) -> Result<(), String> {
     const TYPES: [(&str, MountType); 4] = [
         ("bind-", MountType::Bind),
@@ -209,17 +211,17 @@ fn check_type(fields: &[String], kind: MountType) -> Result<(), String> {
         let of = TYPES.iter().find(|(prefix, _)| field.starts_with(prefix));
         if let Some((prefix, _)) = of.filter(|(_, own)| *own != kind) {
             let name = prefix.trim_end_matches('-');
-            return Err(format!("{field:?} is for mounts of type {name}"));
+            return Err(format!("{field:?} is only valid for mounts of type {name}"));
         }
     }
     Ok(())
 }
 
-/// `TARGET[:OPTIONS]`
+/// Parses a `--tmpfs` value: `TARGET[:OPTIONS]`.
 pub(super) fn tmpfs(text: &str) -> Result<Mount, String> {
     let (target, options) = text.split_once(':').unwrap_or((text, ""));
     if !target.starts_with('/') {
-        return Err(format!("{target:?} is no absolute path in the container"));
+        return Err(format!("mount target {target:?} must be an absolute path"));
     }
     let mut mount = Mount { target: target.to_owned(), ..Mount::default() };
     mount.set_type(MountType::Tmpfs);
@@ -235,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn volumes_and_binds_are_told_apart() {
+    fn distinguishes_volumes_from_binds() {
         let bind = volume("/host:/in:ro").unwrap();
         assert_eq!((bind.r#type(), bind.read_only), (MountType::Bind, true));
         let named = volume("data:/in").unwrap();
@@ -250,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn the_long_form_says_all() {
+    fn parses_long_syntax() {
         let mounted = mount("type=tmpfs,dst=/run,tmpfs-size=1m,tmpfs-mode=1770").unwrap();
         assert_eq!((mounted.tmpfs_size_bytes, mounted.tmpfs_mode), (1 << 20, 0o1770));
         let bound = mount("type=bind,src=/etc,target=/in,readonly").unwrap();
@@ -264,7 +266,7 @@ mod tests {
             "src=a,dst=/b,volume-opt=type=nfs,volume-opt=device=:/a,\"volume-opt=o=addr=h,ro\"";
         let shared = mount(shared).unwrap();
         assert_eq!(shared.volume.unwrap().options["o"], "addr=h,ro");
-        assert!(shared.movable, "it is on every node");
+        assert!(shared.movable, "an NFS volume is available on every node");
         for wrong in ["dst=/b,volume-opt=type=tmpfs", "src=a,dst=/b,volume-opt=type=nfs"] {
             assert!(mount(wrong).is_err(), "{wrong}");
         }

@@ -1,4 +1,4 @@
-//! The networks of a container, as `docker run --network` takes them.
+//! Parses container network flags, compatible with `docker run --network`.
 
 use std::net::IpAddr;
 
@@ -6,16 +6,16 @@ use anyhow::bail;
 use shoal_proto::net::interface;
 use shoal_proto::v1::{ContainerNetwork, InterfaceSpec};
 
-/// What one `--network` says.
+/// A parsed `--network` value.
 #[derive(Debug, Clone, PartialEq)]
 pub(in crate::command) enum Chosen {
-    /// No network of its own.
+    /// A network mode: `host`, `none` or `container:NAME`.
     Mode(String),
-    /// A network.
+    /// An attachment to a network.
     On(Box<ContainerNetwork>),
 }
 
-/// What is said of the only network.
+/// Flags such as `--ip` that apply when the container has exactly one network.
 #[derive(Debug, Default)]
 pub(in crate::command) struct Single {
     pub(in crate::command) aliases: Vec<String>,
@@ -44,7 +44,7 @@ pub(in crate::command) fn parse(text: &str) -> Result<Chosen, String> {
                 "driver-opt" => set(network.interface.get_or_insert_default(), value)?,
                 "gw-priority" => {
                     network.interface.get_or_insert_default().gateway_priority =
-                        value.parse().map_err(|_| format!("gw-priority {value:?} is no number"))?;
+                        value.parse().map_err(|_| format!("gw-priority {value:?} is not a number"))?;
                 }
                 "link-local-ip" => {
                     let interface = network.interface.get_or_insert_default();
@@ -52,15 +52,15 @@ pub(in crate::command) fn parse(text: &str) -> Result<Chosen, String> {
                 }
                 _ => {
                     return Err(format!(
-                        "{key:?} is unknown; there are name, ip, ip6, mac-address, alias, driver-opt, \
-                         gw-priority and link-local-ip"
+                        "unknown key {key:?}; valid keys: name, ip, ip6, mac-address, alias, \
+                         driver-opt, gw-priority and link-local-ip"
                     ));
                 }
             }
         }
     }
     if network.network.is_empty() {
-        return Err("the network has no name".to_owned());
+        return Err("a network name is required".to_owned());
     }
     let interface = network.interface.as_ref();
     interface
@@ -69,13 +69,13 @@ pub(in crate::command) fn parse(text: &str) -> Result<Chosen, String> {
         .map(|()| Chosen::On(Box::new(network)))
 }
 
-/// `NAME=VALUE`, an option of one place on a network.
+/// Applies a `NAME=VALUE` driver option to an attachment's interface.
 fn set(interface: &mut InterfaceSpec, text: &str) -> Result<(), String> {
     let (name, value) = text.split_once('=').unwrap_or((text, ""));
     interface::set(interface, name, value).map_err(|error| format!("{name}: {error}"))
 }
 
-/// What `ctl network connect` is told of the interface; none when nothing is.
+/// Builds the interface options for `ctl network connect`. Returns `None` if none are set.
 pub(in crate::command) fn interface_of(
     options: &[String],
     gateway_priority: i32,
@@ -89,7 +89,8 @@ pub(in crate::command) fn interface_of(
     Ok((interface != InterfaceSpec::default()).then_some(interface))
 }
 
-/// Mode and networks, with what other options say of the only one.
+/// Combines the `--network` values and endpoint flags into a network mode and a list of
+/// attachments.
 pub(in crate::command) fn choose(
     chosen: Vec<Chosen>,
     single: Single,
@@ -102,17 +103,18 @@ pub(in crate::command) fn choose(
     for one in chosen {
         match one {
             Chosen::Mode(text) if mode.is_empty() || mode == text => mode = text,
-            Chosen::Mode(text) => bail!("--network {mode} and --network {text} exclude each other"),
+            Chosen::Mode(text) => bail!("--network {mode} and --network {text} are mutually exclusive"),
             Chosen::On(network) => networks.push(*network),
         }
     }
     if !mode.is_empty() {
         if let Some(other) = networks.first() {
-            bail!("--network {mode} and --network {} exclude each other", other.network);
+            bail!("--network {mode} and --network {} are mutually exclusive", other.network);
         }
         if says_more {
             bail!(
-                "--ip, --ip6, --mac-address, --link-local-ip and --network-alias say nothing with --network {mode}"
+                "--ip, --ip6, --mac-address, --link-local-ip and --network-alias cannot be used \
+                 with --network {mode}"
             );
         }
         return Ok((mode, networks));
@@ -126,7 +128,8 @@ pub(in crate::command) fn choose(
     }
     let [network] = &mut networks[..] else {
         bail!(
-            "of several networks each has its own: --network name=NAME,ip=ADDRESS,ip6=ADDRESS,mac-address=MAC,alias=ALIAS"
+            "with multiple networks, set the options on each network: --network \
+             name=NAME,ip=ADDRESS,ip6=ADDRESS,mac-address=MAC,alias=ALIAS"
         );
     };
     network.aliases.extend(aliases);
@@ -155,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn networks_as_docker_writes_them() {
+    fn parses_docker_network_syntax() {
         let none = Single::default;
         let on = |names: &[&str]| (String::new(), names.iter().map(|n| (*n).to_owned()).collect());
         assert_eq!(chosen(&[], none()), Ok(on(&[])));

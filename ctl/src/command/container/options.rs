@@ -1,4 +1,4 @@
-//! What `run` and `create` are told of the container.
+//! Container options shared by `ctl run` and `ctl create`.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -24,49 +24,50 @@ use super::port::{self, Published};
 use crate::cli::platform::platform;
 use crate::host::untrusted_path::Foreign;
 
-/// The container.
+/// Options for creating a container.
 #[derive(Debug, Args)]
 pub(super) struct Options {
-    /// Name of the container [default: one is made up]
+    /// Assign a name to the container [default: generated]
     #[arg(long)]
     name: Option<String>,
-    /// Set a variable: NAME=VALUE, or NAME for its value here; without one here the image's is taken away
+    /// Set an environment variable (NAME=VALUE). NAME alone passes the local value, or unsets the
+    /// variable if there is none
     #[arg(short, long, value_name = "VARIABLE")]
     env: Vec<String>,
-    /// Read variables from a file
+    /// Read environment variables from a file
     #[arg(long, value_name = "FILE")]
     env_file: Vec<PathBuf>,
-    /// Label: NAME=VALUE
+    /// Set a label on the container (NAME=VALUE)
     #[arg(short, long)]
     label: Vec<String>,
-    /// Read labels from a file, one a line
+    /// Read labels from a line-delimited file
     #[arg(long, value_name = "FILE")]
     label_file: Vec<PathBuf>,
-    /// User, and group, by name or number: USER[:GROUP]
+    /// Username or UID (format: USER[:GROUP])
     #[arg(short, long)]
     user: Option<String>,
-    /// Further group
+    /// Add a supplementary group
     #[arg(long, value_name = "GROUP")]
     group_add: Vec<String>,
     /// Working directory
     #[arg(short, long, value_name = "DIR")]
     workdir: Option<String>,
-    /// What to run instead of the image's entrypoint; empty: no entrypoint
+    /// Override the image's ENTRYPOINT; an empty value clears it
     #[arg(long)]
     entrypoint: Option<String>,
-    /// Host name [default: the beginning of the id]
+    /// Container hostname [default: the short container ID]
     #[arg(short = 'h', long)]
     hostname: Option<String>,
-    /// Mount a volume or a folder: [SOURCE:]TARGET[:ro,…]
+    /// Mount a volume or host directory ([SOURCE:]TARGET[:ro,…])
     #[arg(short, long, value_name = "VOLUME", value_parser = mount::volume)]
     volume: Vec<Mount>,
-    /// Mount: type=bind|volume|tmpfs,source=…,target=…,readonly,…
+    /// Attach a filesystem mount (type=bind|volume|tmpfs,source=…,target=…,readonly,…)
     #[arg(long, value_name = "MOUNT", value_parser = mount::mount)]
     mount: Vec<Mount>,
     /// Mount a tmpfs: TARGET[:size=…,mode=…,uid=…,gid=…,exec]
     #[arg(long, value_name = "TMPFS", value_parser = mount::tmpfs)]
     tmpfs: Vec<Mount>,
-    /// No writes to the root file system
+    /// Mount the container's root filesystem as read-only
     #[arg(long)]
     read_only: bool,
     #[command(flatten)]
@@ -75,66 +76,66 @@ pub(super) struct Options {
     limits: Limits,
     #[command(flatten)]
     rates: Rates,
-    /// Limit of setrlimit(2): NAME=SOFT[:HARD]
+    /// Set a ulimit (NAME=SOFT[:HARD])
     #[arg(long, value_name = "LIMIT", value_parser = ulimit)]
     ulimit: Vec<Ulimit>,
-    /// Kernel parameter of the container's namespaces: NAME=VALUE
+    /// Set a namespaced kernel parameter (NAME=VALUE)
     #[arg(long, value_name = "PARAMETER")]
     sysctl: Vec<String>,
-    /// Capability to add; ALL for all
+    /// Add a Linux capability, or ALL
     #[arg(long, value_name = "CAPABILITY")]
     cap_add: Vec<String>,
-    /// Capability to take away; ALL for all
+    /// Drop a Linux capability, or ALL
     #[arg(long, value_name = "CAPABILITY")]
     cap_drop: Vec<String>,
-    /// Network: bridge, host, none, container:NAME, or networks of the cluster: NAME, or
+    /// Connect to a network: bridge, host, none, container:NAME, a network name, or
     /// name=NAME,ip=ADDRESS,ip6=ADDRESS,mac-address=MAC,alias=ALIAS,gw-priority=NUMBER
     #[arg(long, visible_alias = "net", value_name = "NETWORK", value_parser = network::parse)]
     network: Vec<Chosen>,
-    /// Further name on the network
+    /// Add a network-scoped alias for the container
     #[arg(long, visible_alias = "net-alias", value_name = "ALIAS")]
     network_alias: Vec<String>,
-    /// Address on the network
+    /// IPv4 address
     #[arg(long, value_name = "ADDRESS")]
     ip: Option<String>,
-    /// IPv6 address on the network, which goes with the other; instead of --ip, or to make sure of it
+    /// IPv6 address. It determines the paired IPv4 address and must match --ip if both are set
     #[arg(long, value_name = "ADDRESS")]
     ip6: Option<String>,
-    /// Hardware address on the network
+    /// Container MAC address
     #[arg(long, value_name = "MAC")]
     mac_address: Option<String>,
-    /// Further address on the network, which nobody else is told of
+    /// Add a link-local address, which is not advertised to other containers
     #[arg(long, value_name = "ADDRESS")]
     link_local_ip: Vec<IpAddr>,
-    /// Publish a port: [[ADDRESS:]PORT:]PORT[/udp]; of a range for one port, 8000-8010:80, the first
-    /// that is free
+    /// Publish a port ([[ADDRESS:]PORT:]PORT[/udp]). A host range such as 8000-8010:80 uses the
+    /// first free port
     #[arg(short, long, value_name = "PORT", value_parser = port::parse)]
     publish: Vec<Published>,
-    /// Port that it listens on, besides those that the image exposes: 80, 8000-8010, 53/udp
+    /// Expose a port or a range of ports (e.g. 80, 8000-8010, 53/udp)
     #[arg(long, value_name = "PORT", value_parser = port::exposed)]
     expose: Vec<Published>,
-    /// Publish all ports that the image exposes, at ports that the node picks
+    /// Publish all exposed ports to free host ports
     #[arg(short = 'P', long)]
     publish_all: bool,
-    /// DNS server that the node asks for other names than its own [default: the node's]
+    /// Set an upstream DNS server [default: the node's servers]
     #[arg(long, value_name = "ADDRESS")]
     dns: Vec<IpAddr>,
-    /// Domain to search names in; . for none [default: the node's]
+    /// Set a DNS search domain, or "." for none [default: the node's domains]
     #[arg(long, value_name = "DOMAIN", value_parser = resolver::word)]
     dns_search: Vec<String>,
-    /// Option of resolv.conf(5) [default: ndots:0]
+    /// Set a resolv.conf(5) option [default: ndots:0]
     #[arg(long, visible_alias = "dns-opt", value_name = "OPTION", value_parser = resolver::word)]
     dns_option: Vec<String>,
-    /// Name in /etc/hosts: NAME:ADDRESS; the address host-gateway is the node
+    /// Add an /etc/hosts entry; the address "host-gateway" resolves to the node
     #[arg(long, value_name = "NAME:ADDRESS", value_parser = host)]
     add_host: Vec<String>,
-    /// Signal that stops it [default: the image's, else SIGTERM]
+    /// Signal to stop the container [default: the image's stop signal, or SIGTERM]
     #[arg(long, value_name = "SIGNAL")]
     stop_signal: Option<String>,
-    /// Seconds between the stop signal and SIGKILL; -1: no end [default: 10]
+    /// Seconds to wait before killing the container, or -1 to wait indefinitely [default: 10]
     #[arg(long, value_name = "SECONDS", value_parser = grace, allow_hyphen_values = true)]
     stop_timeout: Option<ProtoDuration>,
-    /// When it ends: no, on-failure[:TIMES], always, unless-stopped
+    /// Restart policy (no, on-failure[:TIMES], always, unless-stopped)
     #[arg(long, value_name = "POLICY", value_parser = restart, default_value = "no")]
     restart: ContainerRestartPolicy,
     #[command(flatten)]
@@ -143,43 +144,43 @@ pub(super) struct Options {
     access: Access,
     #[command(flatten)]
     health: Health,
-    /// Run it under a small init, which reaps and forwards signals
+    /// Run an init inside the container that forwards signals and reaps processes
     #[arg(long)]
     init: bool,
-    /// Wait for memory instead of being killed (cgroup v1 alone)
+    /// Disable the OOM killer (cgroup v1 only)
     #[arg(long)]
     oom_kill_disable: bool,
     /// Keep standard input open
     #[arg(short, long)]
     pub(super) interactive: bool,
-    /// A terminal
+    /// Allocate a pseudo-TTY
     #[arg(short, long)]
     pub(super) tty: bool,
-    /// Remove it when it has ended
+    /// Automatically remove the container when it exits
     #[arg(long)]
     pub(super) rm: bool,
-    /// Pull the image: always, missing, never
+    /// When to pull the image
     #[arg(long, default_value = "missing", value_parser = ["always", "missing", "never"])]
     pub(super) pull: String,
-    /// What the image is to be for: linux/arm64 [default: this node]
+    /// Platform of the image (e.g. "linux/arm64") [default: the node's platform]
     #[arg(long, value_parser = platform)]
     pub(super) platform: Option<Platform>,
-    /// Take image, settings, volumes and networks of a service, as its first task has them; all words are the
-    /// command then
+    /// Use the image, settings, volumes and networks of a service's first task. Omit IMAGE; all
+    /// arguments form the command
     #[arg(long, value_name = "SERVICE")]
     pub(super) like: Option<String>,
-    /// Show nothing of a pull, which is so anyway
+    /// Ignored; pull progress is never shown
     #[arg(short, long, hide = true)]
     quiet: bool,
-    /// Write the container's id into a new file
+    /// Write the container ID to a new file
     #[arg(long, value_name = "FILE")]
     pub(super) cidfile: Option<PathBuf>,
     /// Show help
     #[arg(long, action = clap::ArgAction::Help)]
     help: Option<bool>,
 
-    /// The image; all that follows it is a command with its arguments, instead of the image's
-    // One list, as only the last one can be what options end at.
+    /// Image, optionally followed by a command and its arguments
+    // A single list, because clap can stop option parsing only at the last positional argument.
     #[arg(
         required_unless_present = "like",
         trailing_var_arg = true,
@@ -200,19 +201,19 @@ fn restart(text: &str) -> Result<ContainerRestartPolicy, String> {
         ("on-failure", _) => ContainerRestart::OnFailure,
         _ => {
             return Err(format!(
-                "{text:?} is no restart policy; there are no, on-failure[:TIMES], always and \
-                 unless-stopped"
+                "invalid restart policy {text:?}; valid values: no, on-failure[:TIMES], always \
+                 and unless-stopped"
             ));
         }
     };
     let max_retries = match times {
         None => 0,
-        Some(times) => times.parse().map_err(|_| format!("{times:?} is no number of times"))?,
+        Some(times) => times.parse().map_err(|_| format!("invalid retry count {times:?}"))?,
     };
     Ok(ContainerRestartPolicy { condition: condition.into(), max_retries })
 }
 
-/// For `update`, which takes the same.
+/// Parses a restart policy for `ctl update`.
 pub(super) fn restart_policy(text: &str) -> Result<ContainerRestartPolicy, String> {
     restart(text)
 }
@@ -226,28 +227,28 @@ pub(in crate::command) fn ulimit(text: &str) -> Result<Ulimit, String> {
         text => text.parse::<i64>().map_err(|_| wrong()),
     };
     let (soft, hard) = (number(soft)?, number(hard)?);
-    // -1 is above all.
+    // -1 means unlimited.
     if hard >= 0 && !(0..=hard).contains(&soft) {
-        return Err(format!("{text:?}: the soft limit is above the hard one"));
+        return Err(format!("{text:?}: the soft limit exceeds the hard limit"));
     }
     Ok(Ulimit { name: name.to_owned(), soft, hard })
 }
 
-/// A line of /etc/hosts in either of Docker's forms, as the API has it: `NAME=ADDRESS`.
+/// Normalizes `NAME:ADDRESS` or `NAME=ADDRESS` to the API's `NAME=ADDRESS`.
 pub(in crate::command) fn host(text: &str) -> Result<String, String> {
     let (name, address) = text
         .split_once([':', '='])
         .filter(|(name, _)| !name.is_empty() && !name.contains(char::is_whitespace))
-        .ok_or_else(|| format!("{text:?} is not NAME:ADDRESS"))?;
+        .ok_or_else(|| format!("{text:?} is invalid: expected NAME:ADDRESS"))?;
     let bare = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(address);
     match bare.parse::<IpAddr>() {
         Ok(address) => Ok(format!("{name}={address}")),
         Err(_) if address == "host-gateway" => Ok(format!("{name}={address}")),
-        Err(_) => Err(format!("{address:?} is not an address")),
+        Err(_) => Err(format!("{address:?} is not a valid IP address")),
     }
 }
 
-/// `NAME=VALUE` pairs.
+/// Splits `NAME=VALUE` strings into pairs. A bare name gets an empty value.
 pub(in crate::command) fn pairs<C: FromIterator<(String, String)>>(list: &[String]) -> C {
     let pair = |entry: &String| {
         let (name, value) = entry.split_once('=').unwrap_or((entry, ""));
@@ -260,13 +261,13 @@ fn name(entry: &str) -> &str {
     entry.split('=').next().unwrap_or_default()
 }
 
-/// What files have one a line, without comments. An editor may have left a byte order mark.
+/// Reads entries from line-delimited files, skipping comments, blank lines and a byte order mark.
 fn lines(files: &[PathBuf]) -> anyhow::Result<Vec<String>> {
     let mut entries = Vec::new();
     for file in files {
         let text = Foreign::default()
             .text(file)
-            .with_context(|| format!("can't read {}", file.display()))?;
+            .with_context(|| format!("cannot read {}", file.display()))?;
         let text = text.trim_start_matches('\u{feff}');
         let lines = text.lines().map(str::trim_start);
         entries.extend(
@@ -275,14 +276,16 @@ fn lines(files: &[PathBuf]) -> anyhow::Result<Vec<String>> {
     }
     if let Some(entry) = entries.iter().find(|entry| name(entry).contains(char::is_whitespace)) {
         bail!(
-            "{:?} in a file has blanks in its name; \"export\" and the like don't belong there",
+            "invalid name {:?} in an env or label file: it contains whitespace; remove shell \
+             syntax such as \"export\"",
             name(entry)
         );
     }
     Ok(entries)
 }
 
-/// Arguments of a build. A name alone takes its value from here; without one here it is the Dockerfile's.
+/// Parses build arguments. A bare name takes its value from the local environment, or keeps the
+/// Dockerfile's default if unset.
 pub(in crate::command) fn build_args<C: FromIterator<(String, String)>>(
     given: &[String],
 ) -> anyhow::Result<C> {
@@ -291,8 +294,9 @@ pub(in crate::command) fn build_args<C: FromIterator<(String, String)>>(
     Ok(pairs(&set))
 }
 
-/// A name alone takes its value from here. Without one here it stays a name, which takes the image's variable away as
-/// in Docker; one in a file says nothing then.
+/// Collects variables from env files and flags. A bare name takes its value from the local
+/// environment. If it is unset there, a flag unsets the image's variable, as in Docker, and a file
+/// entry is ignored.
 pub(in crate::command) fn environment(
     given: &[String],
     files: &[PathBuf],
@@ -311,7 +315,7 @@ pub(in crate::command) fn environment(
 }
 
 impl Options {
-    /// In the words of the API.
+    /// Converts the options to the API's container configuration.
     pub(super) fn config(self) -> anyhow::Result<ContainerConfig> {
         let mut healthcheck = None;
         self.health.apply(&mut healthcheck);
@@ -355,7 +359,8 @@ impl Options {
             init: self.init,
             tty: self.tty,
             open_stdin: self.interactive,
-            // As Docker has it: who makes it with -i means to attach, and to end its input.
+            // As in Docker, `-i` closes the container's stdin when the first attached client closes
+            // it.
             stdin_once: self.interactive,
             group_add: self.group_add,
             sysctls: pairs(&self.sysctl),
@@ -390,7 +395,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_of_hosts_has_a_name_and_an_address() {
+    fn host_entry_requires_name_and_address() {
         for (text, line) in [
             ("db:10.0.0.1", "db=10.0.0.1"),
             ("db=10.0.0.1", "db=10.0.0.1"),
@@ -406,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_variables_has_names_without_blanks() {
+    fn env_file_rejects_whitespace_in_names() {
         let folder = tempfile::tempdir().unwrap();
         let read = |text: &str| {
             let file = folder.path().join("env");
@@ -416,13 +421,13 @@ mod tests {
         let set = read("\u{feff}A=1\n# no\n\n  B=2 3\n").unwrap();
         assert_eq!(set, ["A=1", "B=2 3", "C=3"]);
         for text in ["export A=1", "A =1"] {
-            assert!(read(text).unwrap_err().to_string().contains("blanks in its name"), "{text}");
+            assert!(read(text).unwrap_err().to_string().contains("contains whitespace"), "{text}");
         }
         assert!(read("=1").is_err());
     }
 
     #[test]
-    fn a_name_without_a_value_takes_a_variable_away_and_is_no_argument_of_a_build() {
+    fn unset_bare_name_is_kept_for_env_but_not_build_args() {
         let name = ["SHOAL_IS_SET_NOWHERE".to_owned(), "A=1".to_owned()];
         assert_eq!(environment(&name, &[]).unwrap(), name);
         assert_eq!(build_args::<Vec<_>>(&name).unwrap(), [("A".to_owned(), "1".to_owned())]);

@@ -1,5 +1,5 @@
-//! Published ports, as `docker run -p` takes them: `[[ADDRESS:]PORT:]PORT[/PROTOCOL]`, where ports
-//! may be ranges.
+//! Parses and formats published ports in the syntax of `docker run -p`:
+//! `[[ADDRESS:]PORT:]PORT[/PROTOCOL]`, where each port may be a range.
 
 use std::net::IpAddr;
 
@@ -14,7 +14,7 @@ pub(in crate::command) fn parse(text: &str) -> Result<Published, String> {
     if text.contains('=') {
         return parse(&short(text)?);
     }
-    let wrong = |why: &str| format!("{why}; want [[ADDRESS:]PORT:]PORT[/tcp|udp|sctp]");
+    let wrong = |why: &str| format!("{why}; expected [[ADDRESS:]PORT:]PORT[/tcp|udp|sctp]");
     let (rest, protocol) = text.rsplit_once('/').unwrap_or((text, ""));
     let protocol = match protocol.to_ascii_lowercase().as_str() {
         "" | "tcp" => PortProtocol::Tcp,
@@ -30,23 +30,23 @@ pub(in crate::command) fn parse(text: &str) -> Result<Published, String> {
         None => (String::new(), ""),
         Some(before) => match before.rsplit_once(':') {
             Some(("", port)) => (String::new(), port),
-            Some((ip, port)) => (address(ip).ok_or(wrong("that is no address"))?, port),
+            Some((ip, port)) => (address(ip).ok_or(wrong("invalid IP address"))?, port),
             None => (String::new(), before),
         },
     };
     let (first, last) =
-        port_range(target).ok_or_else(|| wrong(&format!("{target:?} is no port")))?;
+        port_range(target).ok_or_else(|| wrong(&format!("invalid port {target:?}")))?;
     let host = match host {
-        // Any that is free.
+        // Use any free host port.
         "" | "0" => None,
-        host => Some(port_range(host).ok_or_else(|| wrong(&format!("{host:?} is no port")))?),
+        host => Some(port_range(host).ok_or_else(|| wrong(&format!("invalid port {host:?}")))?),
     };
     let mut picked = None;
     if let Some((from, to)) = host
         && to - from != last - first
     {
         if first != last {
-            return Err(wrong("the two ranges are not of one length"));
+            return Err(wrong("the two port ranges must have the same length"));
         }
         picked = host;
     }
@@ -69,7 +69,8 @@ pub(in crate::command) fn parse(text: &str) -> Result<Published, String> {
     Ok(Published(specs.collect()))
 }
 
-/// The same of services' long form: `published=8080,target=80,protocol=udp`. Each port of a container is its node's.
+/// Converts the long syntax, such as `published=8080,target=80,protocol=udp`, to the short syntax.
+/// Standalone containers support only host mode.
 fn short(text: &str) -> Result<String, String> {
     let (mut published, mut target, mut protocol) = ("", "", "");
     for part in text.split(',') {
@@ -80,7 +81,8 @@ fn short(text: &str) -> Result<String, String> {
             Some(("mode", "host")) => {}
             _ => {
                 return Err(format!(
-                    "{part:?}: want published=PORT, target=PORT, protocol=tcp|udp|sctp or mode=host"
+                    "{part:?}: expected published=PORT, target=PORT, protocol=tcp|udp|sctp or \
+                     mode=host"
                 ));
             }
         }
@@ -88,10 +90,10 @@ fn short(text: &str) -> Result<String, String> {
     Ok(format!("{published}:{target}/{protocol}"))
 }
 
-/// Ports alone: `80`, `8000-8010/tcp`.
+/// Parses an `--expose` value such as `80` or `8000-8010/tcp`.
 pub(super) fn exposed(text: &str) -> Result<Published, String> {
     match text.contains([':', '=']) {
-        true => Err(format!("{text:?}: want PORT[-PORT][/tcp|udp|sctp]; -p publishes")),
+        true => Err(format!("{text:?}: expected PORT[-PORT][/tcp|udp|sctp]; use -p to publish a port")),
         false => parse(text),
     }
 }
@@ -101,8 +103,9 @@ fn address(text: &str) -> Option<String> {
     bare.parse::<IpAddr>().ok().map(|ip| ip.to_string())
 }
 
-/// `53/udp, 0.0.0.0:8080->80/tcp` in Docker's order (docker/cli, `DisplayablePorts`): ports that follow one another
-/// are one range, unless they are others on the host; those come last.
+/// Formats ports like Docker (docker/cli, `DisplayablePorts`): `53/udp, 0.0.0.0:8080->80/tcp`.
+/// Consecutive ports collapse into a range. Ports mapped to a different host port are listed last,
+/// individually.
 pub(super) fn show(ports: &[PortSpec]) -> String {
     let at = |port: &PortSpec| match port.published_port {
         0 => String::new(),
@@ -110,7 +113,7 @@ pub(super) fn show(ports: &[PortSpec]) -> String {
     };
     let mut ports: Vec<&PortSpec> = ports.iter().collect();
     ports.sort_by_key(|port| (port.target_port, at(port), port.published_port, port.protocol));
-    // By address and protocol, the first port and the last one.
+    // The current range for each address and protocol.
     let mut ranges: Vec<((String, PortProtocol), (u32, u32))> = Vec::new();
     let (mut shown, mut moved) = (Vec::new(), Vec::new());
     for port in ports {
@@ -151,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_as_docker_writes_them() {
+    fn parses_docker_port_syntax() {
         assert_eq!(shown("8080:80"), "0.0.0.0:8080->80/tcp");
         assert_eq!(shown("127.0.0.1:53:53/udp"), "127.0.0.1:53->53/udp");
         assert_eq!(shown("[::1]:80:80"), "::1:80->80/tcp");
@@ -166,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_range_for_one_port_the_first_free_is_taken() {
+    fn host_range_for_single_port_is_kept_as_range() {
         let of = |text: &str| {
             let port = &parse(text).unwrap().0[0];
             (port.published_port, port.published_from, port.published_to, port.target_port)
@@ -177,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn only_ports_that_follow_one_another_are_one_range() {
+    fn collapses_only_consecutive_ports() {
         let ports: Vec<PortSpec> = ["80:80", "81:81", "90:82", "91:83/udp", "127.0.0.1:92:84/udp"]
             .iter()
             .flat_map(|text| parse(text).unwrap().0)
@@ -190,14 +193,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_exposed_is_published_by_none() {
+    fn expose_rejects_host_ports() {
         let of = |text: &str| exposed(text).map(|ports| ports.0.len());
         assert_eq!((of("80"), of("8000-8010/udp")), (Ok(1), Ok(11)));
-        assert!(of("8080:80").unwrap_err().contains("-p publishes"));
+        assert!(of("8080:80").unwrap_err().contains("use -p to publish"));
     }
 
     #[test]
-    fn what_is_no_port_is_refused() {
+    fn rejects_invalid_ports() {
         for text in [
             "",
             "0",

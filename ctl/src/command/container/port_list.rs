@@ -1,4 +1,4 @@
-//! `ctl port`.
+//! Implements `ctl port`, which lists a container's published ports.
 
 use std::process::ExitCode;
 
@@ -11,9 +11,9 @@ use crate::ui::output;
 /// Show the ports that a container publishes.
 #[derive(Debug, Args)]
 pub(crate) struct Port {
-    /// The container
+    /// Container name or ID
     container: String,
-    /// One of its ports: 80 or 53/udp
+    /// Container port to look up (e.g. 80 or 53/udp)
     port: Option<String>,
 }
 

@@ -1,5 +1,5 @@
-//! Coming back to a container whose agent was stopped meanwhile. It has run on: its log has what it has
-//! written, and the next agent tells how it ends.
+//! Reattaches to a container after an agent restart. The container keeps running, so missed output
+//! is replayed from its log and the new agent reports its exit code.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::SystemTime;
@@ -19,12 +19,12 @@ use super::run::open;
 use super::session::Input;
 use crate::stream_resume::{RETRY, ask_again, is_over};
 
-/// How far a stream was shown.
+/// A position in an output stream.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Place {
-    /// Lines that have ended.
+    /// Number of complete lines.
     lines: u64,
-    /// Bytes of the next.
+    /// Byte offset within the current line.
     bytes: u64,
 }
 
@@ -37,24 +37,24 @@ impl Place {
     }
 }
 
-/// A container that somebody is attached to, with what was shown of its output: where to go on in its log.
+/// Tracks how much of an attached container's output was shown, so that it can resume from the log.
 pub(super) struct Attached<'a> {
     container: &'a str,
     since: Timestamp,
     last: Timestamp,
-    /// Standard output and error.
+    /// Positions shown so far in stdout and stderr.
     shown: [Place; 2],
-    /// That counts from the beginning of its run, as the log does.
+    /// Whether `shown` counts from the start of the container's run, as the log does.
     from_start: bool,
-    /// The log may not have had all that it wrote meanwhile, or not as it was written.
+    /// Whether replayed output may be incomplete or altered.
     has_gap: bool,
 }
 
-/// What there is to come back to.
+/// The result of reattaching.
 pub(super) enum Back {
-    /// The container's streams.
+    /// The container's reopened streams.
     Streams(Box<Streaming<AttachResponse>>, mpsc::Sender<Input>),
-    /// Its end, with its exit code.
+    /// The container exited with this code.
     End(i32),
 }
 
@@ -63,13 +63,13 @@ fn order(time: &Timestamp) -> (i64, i32) {
 }
 
 impl<'a> Attached<'a> {
-    /// What it writes from now on is shown. `from_start`: it does not run yet.
+    /// Starts tracking output from now. Set `from_start` if the container has not started yet.
     pub(super) fn new(container: &'a str, from_start: bool) -> Self {
         let (now, shown) = (timestamp(SystemTime::now()), Default::default());
         Self { container, since: now, last: now, shown, from_start, has_gap: false }
     }
 
-    /// Notes what was shown of a stream.
+    /// Records that `bytes` of `stream` were shown.
     pub(super) fn note(&mut self, stream: LogStream, bytes: &[u8]) {
         self.last = timestamp(SystemTime::now());
         let place = &mut self.shown[stream as usize];
@@ -81,7 +81,8 @@ impl<'a> Attached<'a> {
         }
     }
 
-    /// What was not shown yet of an entry of the log. `passed`: how far the entries before it have come; none for the first.
+    /// Returns the part of a log entry that was not shown yet. `passed` holds the positions reached
+    /// by earlier entries and is `None` for the first.
     fn rest<'e>(
         &mut self,
         entry: &'e LogEntry,
@@ -93,7 +94,7 @@ impl<'a> Attached<'a> {
                 self.has_gap |= after.iter().zip(&self.shown).any(|(after, shown)| after > shown);
                 *passed = Some(after);
             }
-            // Who has come later does not know how much was before him.
+            // A client that attached late cannot know how much output preceded it.
             self.has_gap |= passed.is_none();
         }
         let stream = entry.stream() as usize;
@@ -101,7 +102,7 @@ impl<'a> Attached<'a> {
             (&mut passed.get_or_insert_default()[stream], &mut self.shown[stream]);
         let from = std::mem::replace(passed, passed.after(entry));
         let time = entry.time.unwrap_or_default();
-        // What is newer than all that has come was not shown, however it is counted.
+        // An entry newer than all received output was not shown, whatever the positions say.
         if order(&time) > order(&self.last) {
             self.last = time;
         } else if passed <= shown {
@@ -113,8 +114,8 @@ impl<'a> Attached<'a> {
         Some(entry.line.get(begun as usize..).unwrap_or_default())
     }
 
-    /// Goes on where the connection has ended: with the container's terminal, where it has one; else with its
-    /// log, which loses nothing, until it ends.
+    /// Resumes after a lost connection. Reattaches if the container has a TTY; otherwise follows
+    /// its log until it exits, which avoids losing output.
     pub(super) async fn come_back(
         &mut self,
         client: &mut ContainersClient<Channel>,
@@ -129,7 +130,7 @@ impl<'a> Attached<'a> {
                     self.show(client, Some(now)).await?;
                     return Ok(Back::Streams(Box::new(output), input));
                 }
-                // It has ended.
+                // The container has exited.
                 Err(status)
                     if matches!(status.code(), Code::NotFound | Code::FailedPrecondition) => {}
                 Err(status) => return Err(status.into()),
@@ -141,17 +142,18 @@ impl<'a> Attached<'a> {
         let code = exit_code(client, self.container, true).await?;
         if self.has_gap {
             let words =
-                "the agent was stopped meanwhile, and the output since then may not be whole";
-            // Who takes it for a result must not take it for a good one.
+                "the agent restarted, so the output may be incomplete";
+            // Fail so that scripts do not mistake partial output for a complete result.
             if code == 0 && !io::stdout().is_terminal() {
-                anyhow::bail!("{words}; the command has ended with 0");
+                anyhow::bail!("{words}; the command exited with code 0");
             }
             crate::ui::output::note(format_args!("warning: {words}"));
         }
         Ok(Back::End(code))
     }
 
-    /// Shows what the log has, until then or until the container ends. False: the agent was stopped before.
+    /// Prints the log up to `until`, or until the container exits. Returns `false` if the agent
+    /// stopped first.
     async fn show(
         &mut self,
         client: &mut ContainersClient<Channel>,
@@ -167,7 +169,7 @@ impl<'a> Attached<'a> {
         let opened = ask_again(async || client.container_logs(request.clone()).await).await;
         let mut entries = match opened {
             Ok(entries) => entries.into_inner(),
-            // It has been removed, or keeps none.
+            // The container was removed or has no log.
             Err(status) if matches!(status.code(), Code::NotFound | Code::FailedPrecondition) => {
                 self.has_gap = true;
                 return Ok(true);
@@ -179,7 +181,7 @@ impl<'a> Attached<'a> {
             match entries.message().await {
                 Ok(Some(entry)) => {
                     if let Some(rest) = self.rest(&entry, &mut passed) {
-                        // A log has U+FFFD for what is no text.
+                        // The log replaces invalid UTF-8 with U+FFFD.
                         self.has_gap |= rest.windows(3).any(|one| one == "\u{fffd}".as_bytes());
                         print(&entry, rest)?;
                     }
@@ -210,7 +212,8 @@ fn print(entry: &LogEntry, rest: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Waits for a container's end, over restarts of its agent. `again`: there was one already.
+/// Waits for a container's exit code across agent restarts. Set `again` if the agent has already
+/// restarted.
 pub(super) async fn exit_code(
     client: &mut ContainersClient<Channel>,
     container: &str,
@@ -242,7 +245,7 @@ mod tests {
         rests.map(|rest| String::from_utf8_lossy(rest).into_owned()).collect()
     }
 
-    /// It has been shown two lines and a half, by the third second.
+    /// Returns a tracker that has shown two and a half lines by second 3.
     fn attached(from_start: bool) -> Attached<'static> {
         let mut attached = Attached::new("a", from_start);
         attached.note(LogStream::Stdout, b"one\ntwo\nth");
@@ -253,17 +256,17 @@ mod tests {
     }
 
     #[test]
-    fn the_log_goes_on_where_the_stream_has_ended() {
+    fn log_resumes_where_stream_stopped() {
         let mut attached = attached(true);
         let piece = LogEntry { unfinished: true, ..entry(2, "thr") };
         let log = [entry(1, "one"), entry(2, "two"), piece, entry(3, "ee"), entry(3, "four")];
         assert_eq!(show(&mut attached, &log), ["e", "four"]);
-        assert_eq!(show(&mut attached, &log), [""; 0], "and each once");
+        assert_eq!(show(&mut attached, &log), [""; 0], "entries must not be shown twice");
         assert!(!attached.has_gap);
     }
 
     #[test]
-    fn lines_that_have_rotated_away_are_a_gap_unless_they_were_shown() {
+    fn unseen_rotated_lines_are_a_gap() {
         let head = |out, err, line| {
             let after = [out, err].map(|lines| StreamPlace { lines, bytes: 0 }).to_vec();
             [LogEntry { after, ..entry(2, line) }]

@@ -1,4 +1,4 @@
-//! `ctl run` and `ctl attach`.
+//! Implements `ctl run` and `ctl attach`.
 
 use std::process::ExitCode;
 
@@ -24,28 +24,33 @@ use crate::client::Client;
 use crate::stream_resume::ask_again;
 use crate::ui::output;
 
-/// Docker's exit code for what the agent refuses.
+/// Docker's exit code for an error from the agent rather than the container.
 const REFUSED: u8 = 125;
-/// Messages under way.
+/// Capacity of the input channel, in messages.
 const BACKLOG: usize = 4;
 
-/// Make a container of an image and run it.
+/// Create and run a new container from an image.
 #[derive(Debug, Args)]
 #[command(
     disable_help_flag = true,
-    after_help = "Exit code: the command's own; 125 when the container can't be made, 126 when the command can't be\nexecuted, 127 when it is not there.\n\nExamples:\n  ctl run --rm -it app:1.0 sh\n  ctl run -d --name web -p 8080:80 --restart unless-stopped web:1.0"
+    after_help = "Exit code: the command's exit code, 125 if the container cannot be created, 126 if the \
+         command\n\
+         cannot be executed, or 127 if it is not found.\n\
+         \n\
+         Examples:\n  ctl run --rm -it app:1.0 sh\n  ctl run -d --name web -p 8080:80 --restart \
+         unless-stopped web:1.0"
 )]
 pub(crate) struct Run {
-    /// Print the container's id, and leave it running
+    /// Run the container in the background and print its ID
     #[arg(short, long)]
     detach: bool,
-    /// Attach to these streams alone [default: all; standard input with -i]
+    /// Attach only to the given streams [default: STDOUT and STDERR, and STDIN with -i]
     #[arg(short, long, value_enum, ignore_case = true, conflicts_with = "detach")]
     attach: Vec<Stream>,
-    /// Keys that detach from a container with a terminal
+    /// Key sequence for detaching from a container with a TTY
     #[arg(long, value_name = "KEYS", default_value = "ctrl-p,ctrl-q", value_parser = Keys::parse)]
     detach_keys: Keys,
-    /// Don't pass this process's signals on
+    /// Proxy received signals to the container's process
     #[arg(long, value_name = "YES", default_value = "true", num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
     sig_proxy: bool,
     #[command(flatten)]
@@ -75,15 +80,15 @@ impl Keys {
 /// Attach to a running container's standard streams.
 #[derive(Debug, Args)]
 pub(crate) struct Attach {
-    /// The container
+    /// Container name or ID
     container: String,
-    /// Keys that detach from a container with a terminal
+    /// Key sequence for detaching from a container with a TTY
     #[arg(long, value_name = "KEYS", default_value = "ctrl-p,ctrl-q", value_parser = Keys::parse)]
     detach_keys: Keys,
-    /// Bring no standard input
+    /// Do not attach STDIN
     #[arg(long)]
     no_stdin: bool,
-    /// Don't pass this process's signals on
+    /// Proxy received signals to the container's process
     #[arg(long, value_name = "YES", default_value = "true", num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
     sig_proxy: bool,
 }
@@ -103,11 +108,12 @@ async fn try_run(client: &mut Client, args: Run) -> anyhow::Result<ExitCode> {
     let Run { detach, attach, detach_keys, sig_proxy, options } = args;
     let wants = |stream: Stream| attach.is_empty() || attach.contains(&stream);
     let shown = [wants(Stream::Stdout), wants(Stream::Stderr)];
-    // As in Docker, -i brings it whatever else is asked for: the command would wait for its end.
+    // As in Docker, `-i` attaches stdin regardless of `--attach`. Otherwise the command would wait
+    // for EOF forever.
     let (stdin, tty, remove) = (options.interactive, options.tty, options.rm);
     if !detach && let Err(error) = session::check_terminal(stdin, tty) {
         output::complain(&error);
-        // Docker's, as nothing was asked of the agent yet.
+        // Docker exits with 1 here, because no request has been sent yet.
         return Ok(ExitCode::FAILURE);
     }
     let change = |config: &mut shoal_proto::v1::ContainerConfig| {
@@ -137,7 +143,7 @@ async fn try_run(client: &mut Client, args: Run) -> anyhow::Result<ExitCode> {
             }
         };
     }
-    // Whoever brings input alone looks for the rest in the log.
+    // With only stdin attached, print the ID so that the user can fetch the logs.
     let is_seen = shown.contains(&true);
     if !is_seen {
         output::line(&id)?;
@@ -151,7 +157,7 @@ async fn try_run(client: &mut Client, args: Run) -> anyhow::Result<ExitCode> {
         detach_keys: detach_keys.bytes(),
     };
     let ended = match attach_to(client, &id, &session, true).await {
-        // Refused, or nobody can say whether it has started.
+        // The agent rejected the start, or its outcome is unknown.
         Err(error) if error.is::<Status>() => {
             output::complain(&error);
             Ended::Failed(REFUSED.into())
@@ -167,18 +173,18 @@ async fn try_run(client: &mut Client, args: Run) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// One that could not be started is not removed by its end, which it never has.
+/// Removes an `--rm` container that failed to start. Auto-removal happens only on exit.
 async fn discard(client: &mut Client, id: &str) {
     let request = shoal_proto::v1::RemoveContainerRequest {
         container: id.to_owned(),
         force: true,
         volumes: true,
     };
-    // It may have gone by itself; and where the agent has, the next one has it still.
+    // The container may already be gone. Retry across an agent restart, which preserves it.
     let _ = ask_again(async || client.containers.remove_container(request.clone()).await).await;
 }
 
-/// Why it did not start, as Docker numbers it.
+/// Returns the Docker-compatible exit code of a container that failed to start.
 async fn exit_code_of(client: &mut Client, id: &str) -> u8 {
     let Ok(found) = look(&mut client.containers, id).await else { return REFUSED };
     let state = found.summary.and_then(|summary| summary.state).unwrap_or_default();
@@ -197,7 +203,7 @@ pub(super) async fn attach_to(
     session.hold(client, output, input, caught, Some(attached)).await
 }
 
-/// A container's standard streams.
+/// Opens a container's standard streams, optionally starting it.
 pub(super) async fn open(
     client: &mut ContainersClient<Channel>,
     container: &str,
@@ -212,7 +218,7 @@ pub(super) async fn open(
             Input::Data(bytes) => Some(Part::Input(bytes)),
             Input::Close => Some(Part::CloseInput(true)),
             Input::Resize(size) => Some(Part::Resize(size)),
-            // Only an exec needs to know.
+            // Only exec sessions send a detach message.
             Input::Detach => None,
         },
     });

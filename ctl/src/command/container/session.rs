@@ -1,4 +1,4 @@
-//! Attached to a container or an exec: this process's standard streams are its.
+//! Connects this process's standard streams to a container or exec process.
 
 use std::future::pending;
 use std::io::{self, IsTerminal, Read, Write};
@@ -21,7 +21,7 @@ use crate::client::Client;
 use crate::stream_resume::is_over;
 use crate::ui::output;
 
-/// Signals that are passed on; what ends or stops this process alone is not.
+/// Signals forwarded to the container. Other signals affect only `ctl`.
 const PASSED: [(&str, i32); 8] = [
     ("SIGHUP", 1),
     ("SIGINT", 2),
@@ -32,37 +32,36 @@ const PASSED: [(&str, i32); 8] = [
     ("SIGCONT", 18),
     ("SIGURG", 23),
 ];
-/// Docker's: Ctrl-P Ctrl-Q.
+/// Docker's default detach sequence.
 const DETACH_KEYS: &str = "ctrl-p,ctrl-q";
-/// SIGWINCH
+/// Signal number of SIGWINCH.
 const WINDOW_CHANGED: i32 = 28;
-/// For the word that the user has left.
+/// How long to wait for the agent to acknowledge a detach.
 const FAREWELL: Duration = Duration::from_secs(2);
 
-/// What goes to the container.
+/// A message sent to the container.
 pub(super) enum Input {
     Data(Vec<u8>),
     Close,
     Resize(TerminalSize),
-    /// The user leaves with the detach keys.
+    /// The user typed the detach sequence.
     Detach,
 }
 
-/// How a session is held.
+/// Settings of an attach or exec session.
 pub(super) struct Session<'a> {
-    /// The container that this process's signals are passed on to, unless there is a terminal;
-    /// none: they are not.
+    /// Container to forward signals to, or `None` to disable forwarding. Ignored with a TTY.
     pub(super) signals_to: Option<&'a str>,
-    /// The exec in the container, as the agent calls it; 0: the container itself.
+    /// The agent's exec ID, or 0 for the container's main process.
     pub(super) exec: u32,
     pub(super) stdin: bool,
-    /// Whether what it writes on standard output and on standard error is shown.
+    /// Whether stdout and stderr, respectively, are shown.
     pub(super) shown: [bool; 2],
     pub(super) tty: bool,
     pub(super) detach_keys: &'a [u8],
 }
 
-/// Where input goes: to the agent that is there now.
+/// The input channel to the agent, which is replaced after a reconnect.
 struct Outlet(Mutex<mpsc::Sender<Input>>);
 
 impl Outlet {
@@ -74,18 +73,18 @@ impl Outlet {
         *self.now() = sender;
     }
 
-    /// What nobody takes is lost: the process has ended, or its agent has.
+    /// Sends input, dropping it if the process has exited or the agent has stopped.
     async fn send(&self, input: Input) {
         let sender = self.now().clone();
         let _ = sender.send(input).await;
     }
 }
 
-/// How it ended.
+/// The outcome of a session.
 pub(super) enum Ended {
     Exited(i32),
     Detached,
-    /// It could not be started; with Docker's exit code.
+    /// The process could not start. Holds the Docker-compatible exit code.
     Failed(i32),
 }
 
@@ -100,7 +99,8 @@ impl Ended {
     }
 }
 
-/// `ctrl-p,ctrl-q`, `a,b`, `ctrl-@`; empty: the default.
+/// Parses a detach sequence such as `ctrl-p,ctrl-q`, `a,b` or `ctrl-@`. An empty string selects the
+/// default.
 pub(super) fn keys(text: &str) -> Result<Vec<u8>, String> {
     let text = if text.is_empty() { DETACH_KEYS } else { text };
     let key = |key: &str| match key.as_bytes() {
@@ -114,22 +114,23 @@ pub(super) fn keys(text: &str) -> Result<Vec<u8>, String> {
             Some(b"^") => Ok(30),
             Some(b"_") => Ok(31),
             _ => Err(format!(
-                "{key:?} is no key; write a letter, or ctrl- and one of a-z @ [ \\ ] ^ _"
+                "invalid key {key:?}: expected a letter, or ctrl- followed by one of a-z @ [ \\ \
+                 ] ^ _"
             )),
         },
     };
     text.split(',').map(key).collect()
 }
 
-/// Finds the detach keys in what is typed. Keys that begin the sequence are held back until it is
-/// clear that they don't.
+/// Detects the detach sequence in keyboard input. A partial match is buffered until it completes or
+/// fails.
 struct Detach<'a> {
     keys: &'a [u8],
     matched: usize,
 }
 
 impl Detach<'_> {
-    /// What to pass on, and whether the sequence was complete.
+    /// Returns the bytes to forward and whether the detach sequence is complete.
     fn filter(&mut self, typed: &[u8]) -> (Vec<u8>, bool) {
         let mut passed = Vec::with_capacity(typed.len());
         for &byte in typed {
@@ -150,14 +151,14 @@ impl Detach<'_> {
     }
 }
 
-/// Reads standard input on a thread of its own: such a read can't be given up.
+/// Reads stdin on a dedicated thread, because a blocking read cannot be canceled.
 fn read_input(to: mpsc::Sender<Option<Vec<u8>>>) {
     std::thread::spawn(move || {
         let mut buffer = vec![0; 32 << 10];
         loop {
             match io::stdin().lock().read(&mut buffer) {
                 Ok(0) | Err(_) => {
-                    // The end.
+                    // Signal EOF.
                     let _ = to.blocking_send(None);
                     return;
                 }
@@ -171,20 +172,21 @@ fn read_input(to: mpsc::Sender<Option<Vec<u8>>>) {
     });
 }
 
-/// Signals to this process that are the container's, by their names.
+/// Handlers for the forwarded signals, with their names.
 pub(super) type Caught = Vec<(&'static str, Signal)>;
 
 impl Session<'_> {
-    /// From now on they are kept for [`Self::hold`]: one that comes while the container is being started
-    /// reaches it when it runs.
+    /// Starts catching signals for [`Self::hold`]. A signal that arrives during startup is
+    /// delivered once the container runs.
     pub(super) fn catch_signals(&self) -> io::Result<Caught> {
-        // At a terminal, keys are the way to send signals to the process; those to this one are its own.
+        // With a TTY, keystrokes signal the container's process, and signals sent to `ctl` are not
+        // forwarded.
         let passed = PASSED.iter().filter(|_| self.signals_to.is_some() && !self.tty);
         passed.map(|&(name, number)| Ok((name, signal(SignalKind::from_raw(number))?))).collect()
     }
 
-    /// Carries the streams until the process ends or the user detaches. A container that is attached to is
-    /// come back to when its agent is stopped; an exec ends with its connection.
+    /// Relays the streams until the process exits or the user detaches. A container session
+    /// reattaches after an agent restart; an exec terminates with its connection.
     pub(super) async fn hold(
         &self,
         client: &Client,
@@ -199,7 +201,8 @@ impl Session<'_> {
             false => None,
         };
         let _passing = self.pass_signals(client, caught);
-        // Beside each other: what the process does not read must not keep its output from here.
+        // Relay input concurrently so that a process that does not read stdin cannot block its
+        // output.
         let mut typing = pin!(self.pass_input(&input, raw.is_some()));
         let mut sizing = pin!(self.pass_size(&input));
         let ended = loop {
@@ -227,15 +230,16 @@ impl Session<'_> {
                         Some(Part::Exec(_)) | None => {}
                     },
                     (Err(status), _) if !is_over(&status) => return Err(status.into()),
-                    // The agent is there, and the log is no stand-in for what somebody takes for the whole output.
+                    // The agent is running but lost output. Fail, because the log cannot guarantee
+                    // complete output.
                     (Err(status), _) if status.code() == Code::DataLoss && !self.tty => {
                         return Err(status.into());
                     }
                     (Ok(None) | Err(_), Some(attached)) => {
                         if self.stdin && !self.tty {
                             output::note(
-                                "warning: the agent was stopped; what comes on standard input since \
-                                 then does not reach the container",
+                                "warning: the agent stopped; further standard input will not \
+                                 reach the container",
                             );
                         }
                         let mut containers = client.containers.clone();
@@ -252,7 +256,7 @@ impl Session<'_> {
                         }
                     }
                     (Ok(None) | Err(_), None) => {
-                        bail!("the agent has ended the connection, and with it the command")
+                        bail!("the agent closed the connection, which terminated the command")
                     }
                 },
                 () = &mut typing => break Ended::Detached,
@@ -261,7 +265,8 @@ impl Session<'_> {
         };
         drop(raw);
         if matches!(ended, Ended::Detached) && self.exec > 0 {
-            // Left without a word, an exec hangs up. Its streams end when it has heard this.
+            // An exec is hung up if the client disconnects without detaching. The agent closes the
+            // stream to acknowledge.
             input.send(Input::Detach).await;
             let heard = async { while let Ok(Some(_)) = output.message().await {} };
             let _ = tokio::time::timeout(FAREWELL, heard).await;
@@ -269,7 +274,7 @@ impl Session<'_> {
         Ok(ended)
     }
 
-    /// Passes this process's signals on, until what it returns is dropped.
+    /// Forwards signals to the container until the returned set is dropped.
     fn pass_signals(&self, client: &Client, caught: Caught) -> JoinSet<()> {
         let mut passing = JoinSet::new();
         for (name, mut signals) in caught {
@@ -281,7 +286,7 @@ impl Session<'_> {
             };
             passing.spawn(async move {
                 while signals.recv().await.is_some() {
-                    // It may have ended just now.
+                    // The process may have just exited.
                     let _ = containers.kill_container(request.clone()).await;
                 }
             });
@@ -289,7 +294,7 @@ impl Session<'_> {
         passing
     }
 
-    /// Ends when the user detaches, and never otherwise.
+    /// Forwards stdin. Returns only when the user detaches.
     async fn pass_input(&self, input: &Outlet, detachable: bool) {
         if !self.stdin {
             return pending().await;
@@ -310,7 +315,7 @@ impl Session<'_> {
         pending().await
     }
 
-    /// Ends with an error alone.
+    /// Forwards terminal size changes. Returns only on error.
     async fn pass_size(&self, input: &Outlet) -> io::Error {
         if !self.tty {
             return pending().await;
@@ -320,7 +325,7 @@ impl Session<'_> {
             Err(error) => return error,
         };
         loop {
-            // Also at once: it may have changed since the start was asked for.
+            // Also send the size immediately, since it may have changed after the start request.
             if let Some(size) = terminal::size() {
                 input.send(Input::Resize(size)).await;
             }
@@ -334,10 +339,10 @@ fn write(to: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
     to.flush()
 }
 
-/// Standard input and output are both terminals where one is asked for.
+/// Checks that stdin is a terminal if both `-i` and `-t` are set.
 pub(super) fn check_terminal(stdin: bool, tty: bool) -> anyhow::Result<()> {
     if stdin && tty && !io::stdin().is_terminal() {
-        bail!("the input device is not a terminal; leave -t out");
+        bail!("the input device is not a terminal; omit -t");
     }
     Ok(())
 }
@@ -347,14 +352,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_as_docker_writes_them() {
+    fn parses_docker_key_syntax() {
         assert_eq!(keys("").unwrap(), [16, 17]);
         assert_eq!(keys("ctrl-a,b,ctrl-@").unwrap(), [1, b'b', 0]);
         assert!(keys("ctrl-1").is_err() && keys("ab").is_err());
     }
 
     #[test]
-    fn the_sequence_is_found_and_nothing_else_is_lost() {
+    fn detects_detach_sequence_without_losing_input() {
         let keys = [16, 17];
         let mut detach = Detach { keys: &keys, matched: 0 };
         assert_eq!(detach.filter(b"ab"), (b"ab".to_vec(), false));

@@ -1,4 +1,4 @@
-//! `ctl stats`.
+//! Implements `ctl stats`, which displays container resource usage.
 
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
@@ -16,21 +16,21 @@ use crate::stream_resume::{ask_again, is_over};
 use crate::ui::listing::{Row, Table};
 use crate::ui::output;
 
-/// Show what containers use.
+/// Display container resource usage statistics.
 #[derive(Debug, Args)]
 pub(crate) struct Stats {
     #[command(flatten)]
     listing: Listing,
-    /// Once, instead of every second
+    /// Print one result instead of streaming
     #[arg(long)]
     no_stream: bool,
-    /// Don't cut ids
+    /// Do not truncate output
     #[arg(long)]
     no_trunc: bool,
-    /// Also those that don't run
+    /// Show all containers (default shows only running)
     #[arg(short, long)]
     all: bool,
-    /// The containers [default: all that run]
+    /// Container names or IDs [default: all running containers]
     #[arg(value_name = "CONTAINER")]
     containers: Vec<String>,
 }
@@ -47,7 +47,7 @@ pub(super) async fn run(client: &mut Client, args: Stats) -> anyhow::Result<Exit
         let mut look = match look {
             Ok(Some(look)) => look,
             Ok(None) => return Ok(ExitCode::SUCCESS),
-            // The agent was stopped, and the containers were not.
+            // The agent stopped but the containers are still running, so reconnect.
             Err(status) if request.stream && is_over(&status) => {
                 let ask = async || client.containers.container_stats(request.clone()).await;
                 looks = tokio::select! {
@@ -62,7 +62,7 @@ pub(super) async fn run(client: &mut Client, args: Stats) -> anyhow::Result<Exit
             add_stopped(client, &mut look.containers).await?;
         }
         if !args.no_stream && io::stdout().is_terminal() {
-            // From the top of an empty screen.
+            // Clear the screen and move the cursor to the top.
             write!(io::stdout(), "\x1b[2J\x1b[H")?;
         }
         let rows: Vec<Row> = look.containers.iter().map(|one| row(one, &args)).collect();
@@ -70,7 +70,7 @@ pub(super) async fn run(client: &mut Client, args: Stats) -> anyhow::Result<Exit
     }
 }
 
-/// What does not run uses nothing.
+/// Adds zero-usage entries for stopped containers.
 async fn add_stopped(
     client: &mut Client,
     entries: &mut Vec<ContainerStatsEntry>,
@@ -106,7 +106,7 @@ fn row(entry: &ContainerStatsEntry, args: &Stats) -> Row {
     let pair = |first: u64, second: u64| format!("{} / {}", size(first), size(second));
     let share = entry.memory_bytes as f64 * 100.0 / entry.memory_limit_bytes.max(1) as f64;
     let id = output::short(&entry.id, args.no_trunc);
-    // As it was typed.
+    // The `Container` field shows the name or ID as the user typed it.
     let is_it = |typed: &&String| **typed == entry.name || entry.id.starts_with(typed.as_str());
     let typed = args.containers.iter().find(is_it).unwrap_or(&id);
     let fields = object! {

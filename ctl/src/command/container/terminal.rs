@@ -1,11 +1,12 @@
-//! This terminal: raw while a container has it, and its size.
+//! Raw mode and size of the local terminal.
 
 use std::io::{self, IsTerminal};
 
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use shoal_proto::v1::TerminalSize;
 
-/// Raw until dropped: every key goes to the container.
+/// Guard that keeps the terminal in raw mode until dropped, so that every key reaches the
+/// container.
 pub(in crate::command) struct Raw {
     before: Termios,
 }
@@ -22,12 +23,12 @@ impl Raw {
 
 impl Drop for Raw {
     fn drop(&mut self) {
-        // A terminal that is gone needs no settings.
+        // Ignore errors: the terminal may have been closed.
         let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.before);
     }
 }
 
-/// None when standard output is no terminal.
+/// Returns the terminal size, or `None` if stdout is not a terminal.
 pub(super) fn size() -> Option<TerminalSize> {
     let size = tcgetwinsize(io::stdout()).ok()?;
     Some(TerminalSize { columns: size.ws_col.into(), rows: size.ws_row.into() })

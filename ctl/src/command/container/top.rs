@@ -1,4 +1,4 @@
-//! `ctl top`.
+//! Implements `ctl top`, which lists a container's processes.
 
 use std::process::ExitCode;
 
@@ -11,7 +11,7 @@ use crate::client::Client;
 use crate::command::Listing;
 use crate::ui::listing::{Row, Table};
 
-/// Show a container's processes, as ps does.
+/// Display the running processes of a container.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  ctl top web\n  ctl top web -o pid,time,cmd\n  ctl top web aux"
@@ -19,7 +19,7 @@ use crate::ui::listing::{Row, Table};
 pub(crate) struct Top {
     #[command(flatten)]
     listing: Listing,
-    /// The container; all that follows it are options of ps(1): -o COLUMNS, -ef or aux
+    /// Container, followed by ps(1) options: -o COLUMNS, -ef or aux
     #[arg(required = true, trailing_var_arg = true, value_names = ["CONTAINER", "OPTIONS"])]
     words: Vec<String>,
 }
@@ -36,7 +36,7 @@ pub(super) async fn run(client: &mut Client, args: Top) -> anyhow::Result<ExitCo
     Ok(ExitCode::SUCCESS)
 }
 
-/// What ps(1) calls them, the field that has them, and their heads.
+/// Supported columns: ps(1) keyword, row field and header.
 const KNOWN: [(&str, &str, &str); 20] = [
     ("pid", "PID", "PID"),
     ("ppid", "PPID", "PPID"),
@@ -60,8 +60,11 @@ const KNOWN: [(&str, &str, &str); 20] = [
     ("comm", "COMM", "COMMAND"),
 ];
 
+/// Converts ps(1) options to `(field, header)` columns.
+///
 /// # Errors
-/// An option that is none of ps, or asks for what the agent does not tell.
+///
+/// Returns an error for an unsupported option or column.
 fn columns(options: &[String]) -> Result<Vec<(&'static str, &'static str)>, String> {
     let text = options.join(" ");
     let listed = match text.trim_start_matches('-') {
@@ -74,14 +77,14 @@ fn columns(options: &[String]) -> Result<Vec<(&'static str, &'static str)>, Stri
             .find('o')
             .filter(|at| text[..*at].chars().all(|letter| "-eaxA ".contains(letter)))
             .map(|at| text[at + 1..].trim())
-            .ok_or_else(|| format!("{text:?}: want -o COLUMNS, -ef or aux"))?,
+            .ok_or_else(|| format!("unsupported ps options {text:?}: expected -o COLUMNS, -ef or aux"))?,
     };
     let names = listed.split([',', ' ']).filter(|name| !name.is_empty());
     let column = |name: &str| {
         let known = KNOWN.iter().find(|(own, ..)| *own == name);
         let known = known.map(|(_, field, head)| (*field, *head));
         let names = || KNOWN.map(|(own, ..)| own).join(", ");
-        known.ok_or_else(|| format!("column {name:?} is unknown; there are {}", names()))
+        known.ok_or_else(|| format!("unknown column {name:?}; valid values: {}", names()))
     };
     names.map(column).collect()
 }
@@ -102,13 +105,13 @@ fn row(process: &Process) -> Row {
     Row::new(process.pid.to_string(), fields)
 }
 
-/// The name of what a command line runs.
+/// Returns the executable's base name from a command line.
 fn program(command: &str) -> &str {
     let path = command.split(' ').next().unwrap_or_default();
     path.rsplit('/').next().unwrap_or_default()
 }
 
-/// `14:05`, in this host's time.
+/// Formats a Unix timestamp as `14:05` in the local time zone.
 fn started(seconds: &str) -> String {
     let at = seconds.parse().ok().and_then(|seconds| Timestamp::from_second(seconds).ok());
     at.map(|at| at.to_zoned(TimeZone::system()).strftime("%H:%M").to_string()).unwrap_or_default()
@@ -119,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_of_ps_choose_the_columns() {
+    fn ps_options_select_columns() {
         let heads = |text: &str| {
             let words: Vec<String> = text.split_whitespace().map(str::to_owned).collect();
             let heads = columns(&words)?.into_iter().map(|(_, head)| head);

@@ -1,4 +1,4 @@
-//! `ctl image save` and `ctl image load`.
+//! Implements `ctl image save` and `ctl image load`.
 
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
@@ -14,35 +14,36 @@ use crate::client::Client;
 use crate::host::atomic_file::write_archive;
 use crate::ui::output;
 
-/// Write images as a tar archive: an OCI layout that "docker load", "podman load" and skopeo read as well.
+/// Save images to a tar archive in OCI layout, compatible with "docker load", "podman load" and
+/// skopeo.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  ctl image save app:1.0 db:1.0 -o images.tar\n  ctl image save app | ssh other ctl image load"
 )]
 pub(crate) struct Save {
-    /// The images, by name or id; a name without a tag: all tags of it
+    /// Image names or IDs; a name without a tag selects all of its tags
     #[arg(required = true, value_name = "IMAGE")]
     images: Vec<String>,
-    /// Where to [default: standard output]
+    /// Write to a file instead of STDOUT
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
 }
 
-/// Take in the images of an archive that this, "docker save", "podman save" or skopeo has written, plain or
+/// Load images from an archive created by ctl, "docker save", "podman save" or skopeo. It may be
 /// compressed with gzip, bzip2, xz or zstd.
 #[derive(Debug, Args)]
 pub(crate) struct Load {
-    /// The archive [default: standard input]
+    /// Read from a tar archive file instead of STDIN
     #[arg(short, long, value_name = "FILE")]
     input: Option<PathBuf>,
-    /// Show no progress, which is so anyway
+    /// Ignored; progress is never shown
     #[arg(short, long)]
     quiet: bool,
 }
 
 pub(in crate::command) async fn save(client: &mut Client, args: Save) -> anyhow::Result<ExitCode> {
     if args.output.is_none() && io::stdout().is_terminal() {
-        bail!("an archive is not for a terminal; name a file with -o, or redirect the output");
+        bail!("refusing to write an archive to a terminal; use -o FILE or redirect the output");
     }
     let request = SaveImagesRequest { images: args.images };
     let chunks = client.images.save_images(request).await?.into_inner();
@@ -53,7 +54,7 @@ pub(in crate::command) async fn save(client: &mut Client, args: Save) -> anyhow:
 pub(in crate::command) async fn load(client: &mut Client, args: Load) -> anyhow::Result<ExitCode> {
     if args.input.is_none() && io::stdin().is_terminal() {
         bail!(
-            "an archive does not come from a terminal; name a file with -i, or redirect the input"
+            "cannot read an archive from a terminal; use -i FILE or redirect the input"
         );
     }
     let load = |parts| {
@@ -64,8 +65,8 @@ pub(in crate::command) async fn load(client: &mut Client, args: Load) -> anyhow:
     for image in loaded.images {
         for (name, before) in &image.taken_from {
             output::note(format!(
-                "warning: {name} was image {before}; containers and services made from now on get the archive's. \
-                 To take that back: ctl tag {before} {name}",
+                "warning: {name} previously referred to image {before}; new containers and \
+                 services will use the loaded image. To undo: ctl tag {before} {name}",
                 before = short_id(before, false)
             ));
         }

@@ -1,4 +1,5 @@
-//! Archives for the agent: it reads a file where it is, if it sees it there, and is sent anything else.
+//! Passes an archive to the agent, which reads the file in place if it can. Otherwise the archive
+//! is streamed.
 
 use std::fs::File;
 use std::io::{self, Seek};
@@ -16,20 +17,20 @@ use tonic::{Code, Response, Status};
 
 use crate::host::untrusted_path::Foreign;
 
-/// Bytes in one message.
+/// Maximum size in bytes of an archive message.
 const CHUNK: usize = 128 << 10;
-/// Messages under way.
+/// Capacity of the upload channel, in messages.
 const BACKLOG: usize = 8;
 
-/// An archive that is open here.
+/// An open local archive.
 pub(super) struct Archive {
     file: File,
-    /// For messages.
+    /// Name shown in messages.
     name: String,
 }
 
 impl Archive {
-    /// That file; none: standard input.
+    /// Opens `path`, or stdin if it is `None`.
     pub(super) fn open(path: Option<&Path>) -> anyhow::Result<Self> {
         let (opened, name) = match path {
             Some(path) => (Foreign::default().file(path), path.display().to_string()),
@@ -37,14 +38,16 @@ impl Archive {
                 (io::stdin().as_fd().try_clone_to_owned().map(File::from), "standard input".into())
             }
         };
-        let file = opened.with_context(|| format!("can't read the archive {name}"))?;
+        let file = opened.with_context(|| format!("cannot read the archive {name}"))?;
         Ok(Self { file, name })
     }
 
-    /// Gives it to the agent by that call, which is made once more if the agent does not see the file.
+    /// Passes the archive to the RPC `call`. If the agent cannot access the file, repeats the call
+    /// and streams the contents.
     ///
     /// # Errors
-    /// The agent's, or that the archive can't be read.
+    ///
+    /// Returns the agent's error, or an error if the archive cannot be read.
     pub(super) async fn give<T, Answer>(
         self,
         call: impl Fn(ReceiverStream<ArchivePart>) -> Answer,
@@ -63,13 +66,13 @@ impl Archive {
         }
         let (sender, parts) = mpsc::channel(BACKLOG);
         let call = async { Ok(call(ReceiverStream::new(parts)).await?.into_inner()) };
-        // An archive that can't be read to its end cancels the call: half of one is never an image.
+        // A read error cancels the call, so that a truncated archive never becomes an image.
         let ((), answer) = tokio::try_join!(self.send(sender), call)?;
         Ok(answer)
     }
 
-    /// What the agent finds it by. None for what it can't read from the beginning: a pipe, or a file that somebody has
-    /// read a part of.
+    /// Returns a reference by which the agent can open the file, or `None` for a pipe or a partly
+    /// read file.
     fn held(&self) -> Option<HeldFile> {
         let (found, mut file) = (self.file.metadata().ok()?, &self.file);
         let is_whole = found.is_file() && file.stream_position().ok()? == 0;
@@ -85,7 +88,7 @@ impl Archive {
         let mut file = tokio::fs::File::from_std(self.file);
         let mut buffer = vec![0; CHUNK];
         loop {
-            let length = file.read(&mut buffer).await.context("can't read the archive")?;
+            let length = file.read(&mut buffer).await.context("cannot read the archive")?;
             let data = buffer[..length].to_vec().into();
             let part = ArchivePart { part: Some(Part::Data(data)) };
             if length == 0 || sender.send(part).await.is_err() {
@@ -102,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_whole_file_can_be_read_where_it_is() {
+    fn only_unread_regular_file_is_passed_by_reference() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("archive");
         std::fs::write(&path, "archive").unwrap();

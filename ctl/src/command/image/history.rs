@@ -1,4 +1,4 @@
-//! `ctl image history`.
+//! Implements `ctl image history`, which lists an image's build steps.
 
 use std::process::ExitCode;
 
@@ -14,15 +14,15 @@ use crate::command::Ids;
 use crate::ui::listing::{Row, Table};
 use crate::ui::{output, time};
 
-/// Columns of what has made a layer.
+/// Width of the CREATED BY column.
 const WIDTH: usize = 45;
-/// What stands for the id of a step that is no image by itself, as in Docker.
+/// Docker's placeholder for a step that has no image ID.
 const MISSING: &str = "<missing>";
 
-/// How an image's steps are shown.
+/// Options for `ctl image history`.
 #[derive(Debug, Args)]
 pub(crate) struct History {
-    /// The image, by name, digest or id
+    /// Image name, digest or ID
     image: String,
     #[command(flatten)]
     ids: Ids,
@@ -32,10 +32,10 @@ pub(crate) struct History {
 
 #[derive(Debug, Clone, Copy, Args)]
 struct Form {
-    /// Don't cut anything
+    /// Do not truncate output
     #[arg(long)]
     no_trunc: bool,
-    /// Sizes and ages for people; false: bytes and times
+    /// Print sizes and dates in human-readable format
     #[arg(short = 'H', long, value_name = "YES", default_value = "true", num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
     human: bool,
 }
@@ -62,7 +62,7 @@ const TABLE: Table<'_> = Table {
     shown: &["ID", "CreatedSince", "CreatedBy", "Size", "Comment"],
 };
 
-/// What a layer was made by, or a change of settings.
+/// A history entry: a layer or a metadata change.
 #[derive(Debug, Default)]
 struct Step {
     created: Option<Timestamp>,
@@ -87,14 +87,14 @@ impl Step {
     }
 }
 
-/// The newest first; that is what the image's id stands for.
+/// Returns the table rows, newest first. Only the first row has the image ID.
 fn rows(details: &InspectImageResponse, form: Form) -> anyhow::Result<Vec<Row>> {
     let id = short_id(&details.image.clone().unwrap_or_default().id, form.no_trunc);
     let ids = std::iter::once(id.as_str()).chain(std::iter::repeat(MISSING));
     Ok(steps(details)?.iter().rev().zip(ids).map(|(step, id)| step.row(id, form)).collect())
 }
 
-/// The oldest first. Steps that have changed settings alone have no layer.
+/// Returns the history, oldest first. Metadata-only steps have no layer.
 fn steps(details: &InspectImageResponse) -> anyhow::Result<Vec<Step>> {
     let config: Value = serde_json::from_str(&details.config)?;
     let mut sizes = details.layers.iter().map(|layer| layer.size);
@@ -112,7 +112,7 @@ fn steps(details: &InspectImageResponse) -> anyhow::Result<Vec<Step>> {
             comment: text("comment").to_owned(),
         });
     }
-    // Layers that nothing is told of.
+    // Layers without a history entry.
     steps.extend(sizes.map(|size| Step { size, ..Step::default() }));
     Ok(steps)
 }

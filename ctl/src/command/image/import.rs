@@ -1,4 +1,4 @@
-//! `ctl image import`.
+//! Implements `ctl image import`, which creates an image from a filesystem tarball.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -15,7 +15,7 @@ use crate::cli::platform::platform;
 use crate::client::Client;
 use crate::ui::output;
 
-/// Make an image of a tar archive of a root file system, plain or compressed with gzip, bzip2, xz or zstd.
+/// Create an image from a filesystem tarball, which may be compressed with gzip, bzip2, xz or zstd.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  ctl image import rootfs.tar.gz app:1.0 --cmd '[\"/bin/app\"]' --expose 8080\n  tar -C rootfs -c . | ctl image import - app:1.0 --cmd '[\"/bin/app\"]'"
@@ -23,47 +23,47 @@ use crate::ui::output;
 pub(crate) struct Import {
     /// The archive, or - for standard input
     file: PathBuf,
-    /// Name of the image: NAME[:TAG]; without one it has its id alone
+    /// Image name (NAME[:TAG]); the image is untagged if omitted
     #[arg(default_value = "", hide_default_value = true)]
     image: String,
-    /// Command: a JSON list of arguments, or a line that /bin/sh runs
+    /// Default command, as a JSON array or a string for /bin/sh
     #[arg(long)]
     cmd: Option<String>,
-    /// Entrypoint: a JSON list of arguments, or a line that /bin/sh runs
+    /// Entrypoint, as a JSON array or a string for /bin/sh
     #[arg(long)]
     entrypoint: Option<String>,
-    /// Variable in the image: NAME=VALUE
+    /// Set an environment variable in the image (NAME=VALUE)
     #[arg(short, long)]
     env: Vec<String>,
-    /// Port that the image's program listens on: 8080 or 53/udp
+    /// Expose a port (e.g. 8080 or 53/udp)
     #[arg(long, value_name = "PORT")]
     expose: Vec<String>,
     /// Working directory
     #[arg(long, value_name = "DIR", default_value = "")]
     workdir: String,
-    /// User, and group, of the command
+    /// User to run the command as (USER[:GROUP])
     #[arg(long, default_value = "")]
     user: String,
-    /// Label: NAME=VALUE
+    /// Set a label on the image (NAME=VALUE)
     #[arg(long)]
     label: Vec<String>,
-    /// Instruction of a Dockerfile that changes how it is run: 'ENV A=b', 'HEALTHCHECK CMD /ok'
+    /// Apply a Dockerfile instruction to the image (e.g. 'ENV A=b', 'HEALTHCHECK CMD /ok')
     #[arg(short, long, value_name = "INSTRUCTION")]
     change: Vec<String>,
-    /// What the image's history says
+    /// Set the commit message for the imported image
     #[arg(short, long, default_value = "", hide_default_value = true)]
     message: String,
-    /// What it runs on: linux/arm64 [default: this node]
+    /// Platform of the image (e.g. "linux/arm64") [default: the node's platform]
     #[arg(long, value_parser = platform)]
     platform: Option<Platform>,
 }
 
-/// As in a Dockerfile: JSON is taken as it is, anything else is for the shell.
+/// Parses a command in Dockerfile exec form (JSON) or shell form.
 fn command(text: Option<&String>) -> anyhow::Result<Vec<String>> {
     let Some(text) = text else { return Ok(Vec::new()) };
     if text.trim_start().starts_with('[') {
         return serde_json::from_str(text)
-            .with_context(|| format!("{text} is no JSON list of texts, such as [\"/bin/app\"]"));
+            .with_context(|| format!("{text} is not a JSON array of strings, such as [\"/bin/app\"]"));
     }
     Ok(vec!["/bin/sh".to_owned(), "-c".to_owned(), text.clone()])
 }

@@ -1,4 +1,5 @@
-//! How far the layers of an image are that is on its way: bars on a terminal, elsewhere a line for each step.
+//! Layer progress for pulls and pushes: progress bars on a terminal, otherwise one line per state
+//! change.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use shoal_proto::v1::LayerProgress;
 
 use crate::ui::output;
 
-/// What has been shown so far.
+/// Progress display for an image's layers.
 pub(super) struct Layers {
     is_quiet: bool,
     all: MultiProgress,

@@ -1,4 +1,4 @@
-//! `ctl image pull`.
+//! Implements `ctl image pull`.
 
 use std::process::ExitCode;
 
@@ -15,21 +15,21 @@ use crate::client::Client;
 use crate::host::credentials;
 use crate::ui::output;
 
-/// Fetch an image from its registry to this node.
+/// Download an image from a registry to this node.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  ctl image pull localhost:5000/app:1.2\n  ctl image pull localhost:5000/app@sha256:…"
 )]
 pub(crate) struct Pull {
-    /// The image: [HOST[:PORT]/]NAME[:TAG][@DIGEST]
+    /// Image reference ([HOST[:PORT]/]NAME[:TAG][@DIGEST])
     image: String,
-    /// Print nothing but the image's name in full
+    /// Only print the full image name
     #[arg(short, long)]
     quiet: bool,
-    /// What the image is to be for: linux/arm64 [default: this node]
+    /// Platform to pull (e.g. "linux/arm64") [default: the node's platform]
     #[arg(long, value_parser = platform)]
     platform: Option<Platform>,
-    /// Nothing is signed here
+    /// Ignored; accepted for Docker compatibility
     #[arg(long, hide = true)]
     disable_content_trust: bool,
 }
@@ -53,5 +53,5 @@ pub(in crate::command) async fn run(client: &mut Client, args: Pull) -> anyhow::
             _ => {}
         }
     }
-    bail!("the agent ended the pull without a word")
+    bail!("the agent closed the pull stream without a result")
 }

@@ -1,4 +1,4 @@
-//! `ctl image push`.
+//! Implements `ctl image push`.
 
 use std::process::ExitCode;
 
@@ -14,21 +14,21 @@ use crate::client::Client;
 use crate::host::credentials;
 use crate::ui::output;
 
-/// Send an image of this node to its registry. What the registry has is not sent again.
+/// Upload an image to a registry. Layers that the registry already has are skipped.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  ctl image push localhost:5000/app:1.2\n  ctl image push --all-tags localhost:5000/app"
 )]
 pub(crate) struct Push {
-    /// The image: [HOST[:PORT]/]NAME[:TAG]
+    /// Image reference ([HOST[:PORT]/]NAME[:TAG])
     image: String,
-    /// All tags of the name that are here
+    /// Push all local tags of the repository
     #[arg(short, long)]
     all_tags: bool,
-    /// Print nothing but the image's name
+    /// Only print the image name
     #[arg(short, long)]
     quiet: bool,
-    /// Nothing is signed
+    /// Ignored; accepted for Docker compatibility
     #[arg(long, hide = true)]
     disable_content_trust: bool,
 }
@@ -48,10 +48,10 @@ pub(in crate::command) async fn run(client: &mut Client, args: Push) -> anyhow::
     Ok(ExitCode::SUCCESS)
 }
 
-/// The tagged names of a repository that are here.
+/// Returns the sorted local tags of `repository`.
 async fn tags(client: &mut Client, repository: &str) -> anyhow::Result<Vec<String>> {
     if image_name::tagged(repository) == repository {
-        bail!("{repository} is one image; --all-tags wants a name without a tag");
+        bail!("cannot use --all-tags with {repository}: specify a name without a tag");
     }
     let images = client.images.list_images(ListImagesRequest::default()).await?.into_inner().images;
     let tags = images.into_iter().flat_map(|image| image.tags);
@@ -63,14 +63,14 @@ async fn tags(client: &mut Client, repository: &str) -> anyhow::Result<Vec<Strin
     }
 }
 
-/// Whether a name with a tag is of a repository, whatever people leave out of either.
+/// Returns whether the tagged `name` belongs to `repository` after both are normalized.
 fn is_of(name: &str, repository: &str) -> bool {
     let (name, repository) = (image_name::full(name), image_name::full(repository));
     let without_tag = |name: &str| name.rsplit_once(':').map(|(name, _)| name.to_owned());
     without_tag(&name) == without_tag(&repository)
 }
 
-/// Returns the digest that the registry knows it by.
+/// Pushes an image and returns its digest in the registry.
 pub(in crate::command) async fn push(
     client: &mut Client,
     name: &str,
@@ -87,7 +87,7 @@ pub(in crate::command) async fn push(
             None => {}
         }
     }
-    bail!("the agent ended the push without a word")
+    bail!("the agent closed the push stream without a result")
 }
 
 #[cfg(test)]
@@ -95,7 +95,7 @@ mod tests {
     use super::is_of;
 
     #[test]
-    fn a_repository_is_found_by_its_whole_name_too() {
+    fn matches_fully_qualified_repository() {
         for (name, repository) in [
             ("team/app:1", "docker.io/team/app"),
             ("app:1", "docker.io/library/app"),

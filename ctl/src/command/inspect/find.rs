@@ -1,4 +1,4 @@
-//! Things by their names, whatever they are.
+//! Looks up objects of any type by name.
 
 use clap::ValueEnum;
 use prost::{Message, Name};
@@ -15,7 +15,7 @@ use crate::client::Client;
 use crate::command::node;
 use crate::ui::output;
 
-/// What there is to be inspected.
+/// The type of object to inspect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Kind {
     Container,
@@ -29,10 +29,11 @@ pub(crate) enum Kind {
     Config,
 }
 
-/// The first of the kinds that has something of that name.
+/// Tries each object type in order and returns the first match for `name`.
 ///
 /// # Errors
-/// None has, or it can't be asked.
+///
+/// Returns an error if nothing matches or the lookup fails.
 pub(super) async fn any(
     client: &mut Client,
     name: &str,
@@ -43,9 +44,9 @@ pub(super) async fn any(
     for kind in Kind::value_variants() {
         match one(client, *kind, name, sizes).await {
             Err(status) if status.code() == Code::NotFound => {}
-            // The name may be none that an image can have.
+            // The name may not be a valid image reference.
             Err(_) if *kind == Kind::Image => {}
-            // A worker knows its own containers and volumes, and nothing of the cluster.
+            // A worker can look up its containers and volumes, but not cluster objects.
             Err(status) if !matches!(kind, Kind::Container | Kind::Volume) => {
                 refused.get_or_insert(status);
             }
@@ -58,11 +59,12 @@ pub(super) async fn any(
     Err(refused.unwrap_or_else(|| Status::not_found(format!("no such object: {name}"))))
 }
 
-/// A container of a service has its task's id. Who names that whole means the task, as in Docker, unless the template
-/// asks for what a container has; and so does whose template asks for what only a task has.
+/// Chooses between a service container and its task, which share an ID. The full ID selects the
+/// task, as in Docker, and other names select the container. A template that fits only one of them
+/// overrides this.
 async fn or_its_task(client: &mut Client, name: &str, container: Found, look: &Look) -> Found {
     let id = container.shown.get("Id").map(ToString::to_string).unwrap_or_default();
-    // One that has not begun has none yet.
+    // A container that has not started has no ID yet.
     let id = if id.is_empty() { name.to_owned() } else { id };
     if id != name && look.suits(&container) {
         return container;
@@ -77,8 +79,11 @@ fn found<M: Message + Name>(shown: Value, message: &M) -> Found {
     Found { shown, api: output::api(message) }
 }
 
+/// Looks up an object of the given type.
+///
 /// # Errors
-/// There is none of that kind and name.
+///
+/// Returns an error if there is no such object.
 pub(super) async fn one(
     client: &mut Client,
     kind: Kind,
@@ -98,7 +103,7 @@ pub(super) async fn one(
             let image = client.images.inspect_image(request).await?.into_inner();
             found(view::image(&image), &image)
         }
-        // This node's, whatever the cluster has.
+        // The built-in networks are local to the node.
         Kind::Network if ["bridge", "host", "none"].contains(&name.as_str()) => {
             let request = GetNetworkRequest { network: name };
             let network = client.containers.get_node_network(request).await?.into_inner();
@@ -140,10 +145,11 @@ async fn payload(client: &mut Client, kind: PayloadKind, name: String) -> Result
     Ok(found(view::payload(&summary.payload.clone().unwrap_or_default()), &summary))
 }
 
-/// As it is listed, with a config's data in it.
+/// Fetches the summary of a secret or config, including a config's data.
 ///
 /// # Errors
-/// There is none of that name.
+///
+/// Returns an error if there is no such secret or config.
 pub(crate) async fn summary(
     client: &mut Client,
     kind: PayloadKind,

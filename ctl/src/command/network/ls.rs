@@ -1,4 +1,4 @@
-//! `ctl network ls`.
+//! Implements `ctl network ls`.
 
 use clap::Args;
 use shoal_docker::filter::{Filter, FilterError, has_label, pass, pattern, truth};
@@ -13,15 +13,15 @@ use crate::ui::natural_sort::natural;
 use crate::ui::output::short;
 use crate::ui::time;
 
-/// How networks are listed.
+/// Options for `ctl network ls`.
 #[derive(Debug, Args)]
 pub(crate) struct Ls {
     #[command(flatten)]
     ids: Ids,
-    /// Don't cut ids
+    /// Do not truncate output
     #[arg(long)]
     no_trunc: bool,
-    /// Only those that match: name=PATTERN, id=…, label=…[=…], dangling=true|false (whether nothing is on it),
+    /// Filter output: name=PATTERN, id=…, label=…[=…], dangling=true|false (unused),
     /// driver=overlay|bridge, scope=swarm, type=custom
     #[arg(short, long, value_name = "FILTER", value_parser = filter)]
     filter: Vec<Filter>,
@@ -40,16 +40,16 @@ fn matches(filters: &[Filter], network: &Network) -> bool {
         "name" => pattern(value).is_ok_and(|pattern| pattern.is_match(spec.name.as_bytes())),
         "id" => network.id.starts_with(value.as_str()),
         "label" => has_label(&spec.labels, value),
-        // There is one kind, which is made by either name.
+        // Both driver names create the same kind of network.
         "driver" => ["overlay", "bridge"].contains(&value.as_str()),
         "scope" => value == "swarm",
-        // Whoever is on it is asked for apart.
+        // Evaluated separately, because it needs each network's endpoints.
         "dangling" => true,
         _ => value == "custom",
     })
 }
 
-/// Leaves those that nothing is on, or the others.
+/// Retains the unused networks if `is_dangling` is set, otherwise those in use.
 async fn keep_dangling(
     client: &mut Client,
     networks: &mut Vec<Network>,
@@ -59,7 +59,7 @@ async fn keep_dangling(
     for network in std::mem::take(networks) {
         let request = GetNetworkRequest { network: network.id.clone() };
         let found = match client.control.get_network(request).await {
-            // It has gone meanwhile.
+            // The network was removed concurrently.
             Err(status) if status.code() == Code::NotFound => continue,
             found => found?.into_inner(),
         };
@@ -79,7 +79,7 @@ pub(super) async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<()> {
         keep_dangling(client, &mut networks, truth(&filter.value) == Some(true)).await?;
     }
     networks.sort_by_cached_key(|network| network.spec.as_ref().map(|spec| natural(&spec.name)));
-    // Most clusters have none with IPv6.
+    // Show the IPv6 column only if it is needed.
     let has_ipv6 = networks.iter().any(|network| !network.subnet6.is_empty());
     let mut shown = vec!["ID", "Name", "Subnet", "Way"];
     if has_ipv6 {
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn filters_look_at_names_ids_and_labels() {
+    fn filters_match_names_ids_and_labels() {
         let spec = NetworkSpec {
             name: "shop_back".to_owned(),
             labels: [("team".to_owned(), "a".to_owned())].into(),

@@ -1,4 +1,4 @@
-//! A node as `docker node inspect --pretty` shows it.
+//! Formats a node like `docker node inspect --pretty`.
 
 use shoal_proto::v1::{ManagerState, Node};
 
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_tells_what_it_is_and_has() {
+    fn shows_identity_resources_and_manager_status() {
         let resources = Resources { nano_cpus: 2_000_000_000, memory_bytes: 1 << 30, pids: 0 };
         let mut node = Node {
             id: "n1".to_owned(),

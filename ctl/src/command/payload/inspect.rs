@@ -1,4 +1,4 @@
-//! Listings of secrets and configs, and all that is known of one.
+//! Lists and inspects secrets and configs.
 
 use std::process::ExitCode;
 
@@ -16,28 +16,28 @@ use crate::ui::listing::{Row, Table, label, labels};
 use crate::ui::natural_sort::natural;
 use crate::ui::{output, time};
 
-/// So many services are named.
+/// Maximum number of services named in the USED BY column.
 const SERVICES: usize = 3;
 
-/// How they are listed.
+/// Options for listing secrets or configs.
 #[derive(Debug, Args)]
 pub(crate) struct Ls {
     #[command(flatten)]
     ids: Ids,
-    /// Only those that match: id=PREFIX, name=PREFIX, label=NAME[=VALUE]
+    /// Filter output: id=PREFIX, name=PREFIX, label=NAME[=VALUE]
     #[arg(short, long, value_name = "FILTER", value_parser = filter)]
     filter: Vec<Filter>,
 }
 
-/// Which are shown, and how.
+/// Options for inspecting secrets or configs.
 #[derive(Debug, Args)]
 pub(crate) struct Inspect {
     #[command(flatten)]
     look: Look,
-    /// Their names
+    /// Names of the secrets or configs
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
-    /// For people, instead of JSON
+    /// Print the information in a human-readable format
     #[arg(long, conflicts_with = "format")]
     pretty: bool,
 }
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn people_are_shown_a_configs_data() {
+    fn pretty_shows_config_data_but_not_secret_data() {
         let config = page(PayloadKind::Config, &summary());
         assert!(config.contains("Labels:\n - team=a\nUsed by: shop_web\n"), "{config}");
         assert!(config.ends_with("Data:\nlevel=info\n"), "{config}");
@@ -204,14 +204,14 @@ mod tests {
     }
 
     #[test]
-    fn many_users_are_counted() {
+    fn truncates_long_service_list() {
         let services: Vec<String> = ["a", "b", "c", "d", "e"].map(str::to_owned).to_vec();
         assert_eq!(users(&services[..3]), "a, b, c");
         assert_eq!(users(&services), "a, b, c and 2 more");
     }
 
     #[test]
-    fn filters_look_at_names_and_labels() {
+    fn filters_match_names_and_labels() {
         let shows = |text: &str| matches(&[filter(text).unwrap()], &summary());
         assert!(
             shows("name=shop_") && shows("id=p") && shows("label=team") && shows("label=team=a")

@@ -1,4 +1,4 @@
-//! Making, changing and removing secrets and configs.
+//! Creates, updates and removes secrets and configs.
 
 use std::io;
 use std::process::ExitCode;
@@ -15,45 +15,45 @@ use crate::host::untrusted_path::{Foreign, read_all};
 use crate::ui::batch::Outcome;
 use crate::ui::output;
 
-/// A new one.
+/// Options for creating a secret or config.
 #[derive(Debug, Args)]
 pub(crate) struct Create {
-    /// Its name
+    /// Name of the secret or config
     name: String,
-    /// The file with its data, or - for standard input
+    /// File to read the data from, or - for STDIN
     file: String,
-    /// Label: NAME=VALUE
+    /// Set a label (NAME=VALUE)
     #[arg(short, long)]
     label: Vec<String>,
-    /// Fill in placeholders, as in Go templates, for each task
+    /// Render the data as a Go template for each task
     #[arg(long, value_name = "DRIVER", value_parser = ["golang"])]
     template_driver: Option<String>,
 }
 
-/// New data, or labels.
+/// Options for updating a secret or config.
 #[derive(Debug, Args)]
 pub(crate) struct Update {
-    /// Its name
+    /// Name of the secret or config
     name: String,
-    /// The file with its new data, or - for standard input
+    /// File to read the new data from, or - for STDIN
     file: Option<String>,
-    /// Set a label: NAME=VALUE
+    /// Add or update a label (NAME=VALUE)
     #[arg(long, value_name = "LABEL")]
     label_add: Vec<String>,
-    /// Take a label away
+    /// Remove a label
     #[arg(long, value_name = "NAME")]
     label_rm: Vec<String>,
 }
 
-/// Those that are to go.
+/// Options for removing secrets or configs.
 #[derive(Debug, Args)]
 pub(crate) struct Remove {
-    /// Their names
+    /// Names of the secrets or configs
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
 }
 
-/// Bytes at the most: what the managers take.
+/// Returns the maximum size in bytes that the managers accept.
 fn limit(kind: PayloadKind) -> u64 {
     match kind {
         PayloadKind::Secret => 500 * 1024,
@@ -75,7 +75,7 @@ pub(crate) async fn create(
     };
     let request = CreatePayloadRequest { spec: Some(spec), data };
     let Some(made) = client.control.create_payload(request).await?.into_inner().payload else {
-        bail!("{kind} {} went away while it was made", args.name);
+        bail!("{kind} {} was removed while it was being created", args.name);
     };
     output::line(made.id)?;
     Ok(ExitCode::SUCCESS)
@@ -88,7 +88,7 @@ pub(crate) async fn update(
 ) -> anyhow::Result<ExitCode> {
     if args.file.is_none() && args.label_add.is_empty() && args.label_rm.is_empty() {
         bail!(
-            "nothing is to change about {kind} {}; name a file with new data, or give --label-add or \
+            "nothing to update for {kind} {}; specify a file with new data, --label-add or \
              --label-rm",
             args.name
         );
@@ -121,7 +121,7 @@ pub(crate) async fn remove(
     Ok(outcome.code)
 }
 
-/// All of a file that is not too large; of another no more than it takes to know.
+/// Reads a file or stdin, stopping with an error as soon as the size limit is exceeded.
 fn read(kind: PayloadKind, file: &str) -> anyhow::Result<Vec<u8>> {
     let limit = limit(kind);
     let read = match file {
@@ -129,8 +129,8 @@ fn read(kind: PayloadKind, file: &str) -> anyhow::Result<Vec<u8>> {
         path => Foreign::default().file(path).and_then(|open| read_all(open, limit)),
     };
     let shown = if file == "-" { "standard input" } else { file };
-    let data = read.with_context(|| format!("can't read the {kind} in {shown}"))?;
-    data.with_context(|| format!("{shown} is too large: a {kind} has {limit} bytes at the most"))
+    let data = read.with_context(|| format!("cannot read the {kind} from {shown}"))?;
+    data.with_context(|| format!("{shown} is too large: the maximum for a {kind} is {limit} bytes"))
 }
 
 #[cfg(test)]
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_is_too_large_is_refused() {
+    fn rejects_oversized_file() {
         let path = std::env::temp_dir().join(format!("shoal-payload-read-{}", std::process::id()));
         let file = path.to_str().unwrap();
         fs::write(&path, vec![b'x'; 512_000]).unwrap();

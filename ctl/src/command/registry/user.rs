@@ -1,4 +1,4 @@
-//! `ctl registry user`: people and programs that log in at the cluster's registry.
+//! Implements `ctl registry user`, which manages accounts for the built-in registry.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -23,45 +23,45 @@ use crate::ui::time;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Let somebody in, or give him another password or other rights
+    /// Add a registry user, or change a user's password and permissions
     #[command(
         after_help = "Examples:\n  ctl registry user add ann\n  ctl registry user add ci --password-stdin <password.txt\n  ctl registry user add reader --pull-only"
     )]
     Add(Add),
-    /// List who may use the registry
+    /// List registry users
     #[command(visible_alias = "list")]
     Ls(Ids),
-    /// Let somebody in no more
+    /// Remove one or more registry users
     #[command(visible_alias = "remove")]
     Rm(Rm),
 }
 
-/// Whom to let in.
+/// Options for `ctl registry user add`.
 #[derive(Debug, Args)]
 pub(crate) struct Add {
-    /// The name to log in with
+    /// Username
     name: String,
-    /// For pulls, and no pushes
+    /// Allow pulls but not pushes
     #[arg(long)]
     pull_only: bool,
     /// Take the password from standard input
     #[arg(long)]
     password_stdin: bool,
-    /// The password; others on this host may see it here
+    /// Password (visible to other users on this host; prefer --password-stdin)
     #[arg(short, long, conflicts_with = "password_stdin")]
     password: Option<String>,
 }
 
-/// Whom to let in no more.
+/// Options for `ctl registry user rm`.
 #[derive(Debug, Args)]
 pub(crate) struct Rm {
-    /// Their names
+    /// Usernames
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
 }
 
 const KIND: PayloadKind = PayloadKind::RegistryUser;
-/// The label that says what a user may do.
+/// Label that stores a user's permissions.
 const RIGHTS: &str = "rights";
 
 pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result<ExitCode> {
@@ -75,12 +75,12 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
 async fn add(client: &mut Client, args: Add) -> anyhow::Result<ExitCode> {
     let password = login::password(args.password, args.password_stdin)?;
     if password.is_empty() {
-        bail!("a login needs a password");
+        bail!("a password is required");
     }
     let mut salt = [0; 16];
     let random = File::open("/dev/urandom").and_then(|mut source| source.read_exact(&mut salt));
-    random.context("the system has no randomness to give")?;
-    // The password itself goes nowhere.
+    random.context("cannot read a random salt from /dev/urandom")?;
+    // Only the hash is sent to the managers.
     let data = password::hash(&password, salt).into_bytes();
     let rights = if args.pull_only { "pull" } else { "push" };
     let labels = std::iter::once((RIGHTS.to_owned(), rights.to_owned())).collect();

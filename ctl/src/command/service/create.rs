@@ -1,4 +1,4 @@
-//! `ctl service create`.
+//! Implements `ctl service create`.
 
 use std::hash::{BuildHasher, RandomState};
 use std::process::ExitCode;
@@ -17,21 +17,21 @@ use super::wait::{MONITOR, Wait};
 use crate::client::Client;
 use crate::ui::output;
 
-/// Make a service of an image, print its id and wait until it runs.
+/// Create a service, print its ID and wait until it is running.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  ctl service create --name web --replicas 3 -p 8080:80 web:1.0\n  ctl service create --name agent --mode global --mount type=bind,source=/var/log,target=/log logs:2\n  ctl service create --name cleanup --schedule \"0 3 * * *\" --time-zone Europe/Berlin tools:1 clean --all\n  ctl service create --name db --secret source=db_key,target=key,mode=0400 --constraint node.labels.disk==ssd db:16"
 )]
 pub(crate) struct Create {
-    /// The image; all that follows it is a command with its arguments, instead of the image's
+    /// Image, optionally followed by a command and its arguments
     #[arg(required = true, trailing_var_arg = true, value_names = ["IMAGE", "COMMAND"])]
     words: Vec<String>,
 
-    /// Name of the service [default: one is made up]
+    /// Service name [default: generated]
     #[arg(long)]
     name: Option<String>,
-    /// How many tasks it has: so many, or one on each node; jobs' tasks end [default: replicated,
-    /// with a schedule replicated-job]
+    /// Service mode. Global modes run one task per node, and jobs run to completion [default:
+    /// replicated, or replicated-job with a schedule]
     #[arg(long, value_enum)]
     mode: Option<Kind>,
     #[command(flatten)]
@@ -94,13 +94,13 @@ pub(super) async fn run(client: &mut Client, args: Create) -> anyhow::Result<Exi
     let login = args.options.login(&spec);
     let request = CreateServiceRequest { spec: Some(spec), login };
     let Some(service) = client.control.create_service(request).await?.into_inner().service else {
-        bail!("service {name} went away while it was made");
+        bail!("service {name} was removed while it was being created");
     };
     output::line(&service.id)?;
     args.wait.for_service(client, service, MONITOR).await
 }
 
-/// The last part of the image's name, and four digits.
+/// Generates a service name from the image's base name and four hex digits.
 fn made_up(image: &str, number: u16) -> String {
     let name = image.split('@').next().unwrap_or_default();
     let last = name.rsplit('/').next().unwrap_or_default();
@@ -108,7 +108,7 @@ fn made_up(image: &str, number: u16) -> String {
     format!("{bare}-{number:04x}")
 }
 
-/// From the seed that the standard library takes from the system for each process.
+/// Returns a random number derived from the standard library's hash seed.
 fn random() -> u16 {
     (RandomState::new().hash_one(0) & 0xffff) as u16
 }
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_made_up_of_images() {
+    fn generates_name_from_image() {
         for (image, name) in [
             ("web", "web-00ff"),
             ("registry:5000/team/web:1.2", "web-00ff"),

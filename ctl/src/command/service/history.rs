@@ -1,4 +1,4 @@
-//! `ctl service history`.
+//! Implements `ctl service history`, which lists a service's revisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
@@ -16,23 +16,26 @@ use crate::command::Listing;
 use crate::ui::listing::{Row, Table};
 use crate::ui::{output, time};
 
-/// The changes are cut to this many characters.
+/// Maximum width of the CHANGES column.
 const WIDTH: usize = 60;
 
-/// No part of a revision: a rollback leaves it as it is.
+/// Path of the replica count, which is left out of diffs because a rollback does not restore it.
 const REPLICAS: &str = "mode.replicated.replicas";
 
-/// Show what a service was, the newest revision first.
+/// Show a service's revisions, newest first.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The revision that the service is at has a *. \"ctl service rollback --to REVISION\" goes back to one.\n\nExamples:\n  ctl service history web\n  ctl service history --format json web"
+    after_help = "The current revision is marked with *. \"ctl service rollback --to REVISION\" restores \
+         a revision.\n\
+         \n\
+         Examples:\n  ctl service history web\n  ctl service history --format json web"
 )]
 pub(crate) struct History {
-    /// The service
+    /// Service name or ID
     service: String,
     #[command(flatten)]
     listing: Listing,
-    /// Don't cut the changes
+    /// Do not truncate output
     #[arg(long)]
     no_trunc: bool,
 }
@@ -86,7 +89,7 @@ fn row(
     Row::new(number, fields)
 }
 
-/// Two revisions of one tag may differ in the digest alone: of that as much as ids are shown of.
+/// Formats an image with a short digest, because two revisions may differ only in the digest.
 fn image(name: String, whole: bool) -> String {
     match name.split_once("@sha256:") {
         Some((tag, digest)) if !whole => format!("{tag}@{}", output::short(digest, false)),
@@ -94,7 +97,7 @@ fn image(name: String, whole: bool) -> String {
     }
 }
 
-/// The fields that differ, as JSON has them; what is of tasks and containers without their paths.
+/// Returns the JSON paths of the changed fields, without the `task.` and `container.` prefixes.
 fn changes(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
     let (mut old, mut new) = (old.clone(), new.clone());
     let payloads = payload_changes(&take_payloads(&mut old), &take_payloads(&mut new));

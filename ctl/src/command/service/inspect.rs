@@ -1,4 +1,4 @@
-//! `ctl service inspect`.
+//! Implements `ctl service inspect`.
 
 mod pretty;
 
@@ -12,16 +12,16 @@ use crate::command::inspect::{Kind, Look, all};
 use crate::ui::batch::Outcome;
 use crate::ui::output;
 
-/// Show all that is known of services, as JSON or for people.
+/// Display detailed information on one or more services.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  ctl service inspect web\n  ctl service inspect --pretty web")]
 pub(crate) struct Inspect {
     #[command(flatten)]
     look: Look,
-    /// The services
+    /// Service names or IDs
     #[arg(required = true)]
     services: Vec<String>,
-    /// For people, instead of JSON
+    /// Print the information in a human-readable format
     #[arg(long, conflicts_with = "format")]
     pretty: bool,
 }

@@ -1,4 +1,4 @@
-//! `ctl service ls` and `ctl stack services`.
+//! Implements `ctl service ls` and `ctl stack services`.
 
 use std::process::ExitCode;
 
@@ -16,12 +16,13 @@ use crate::ui::listing::{Row, Table, label, labels};
 use crate::ui::natural_sort::natural;
 use crate::ui::output::short;
 
-/// How services are listed.
+/// Options for listing services.
 #[derive(Debug, Args)]
 pub(crate) struct Ls {
     #[command(flatten)]
     ids: Ids,
-    /// Only those that match: name=PREFIX, id=PREFIX, label=…[=…], mode=replicated|global|replicated-job|global-job
+    /// Filter output: name=PREFIX, id=PREFIX, label=…[=…],
+    /// mode=replicated|global|replicated-job|global-job
     #[arg(short, long, value_name = "FILTER", value_parser = filter)]
     filter: Vec<Filter>,
 }
@@ -102,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn filters_look_at_names_labels_and_modes() {
+    fn filters_match_names_labels_and_modes() {
         let spec = ServiceSpec {
             name: "shop_web".to_owned(),
             labels: [("team".to_owned(), "a".to_owned())].into(),

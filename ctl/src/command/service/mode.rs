@@ -1,4 +1,4 @@
-//! What a service is, in words: its mode, and how many of its tasks run.
+//! Formats a service's mode and replica counts.
 
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{Service, ServiceCounts, ServiceSpec};
@@ -16,7 +16,7 @@ pub(super) fn word(spec: &ServiceSpec) -> &'static str {
     }
 }
 
-/// The mode, or when it runs: `cron */5 * * * *`.
+/// Formats the mode, or the schedule of a scheduled job, such as `cron */5 * * * *`.
 pub(super) fn describe(spec: &ServiceSpec) -> String {
     match &spec.schedule {
         None => word(spec).to_owned(),
@@ -27,9 +27,11 @@ pub(super) fn describe(spec: &ServiceSpec) -> String {
     }
 }
 
-/// `2/3`, in Docker's words: `1/1 (4/5 completed)` for jobs, `3/3 (max 1 per node)`. What has ended as it was
-/// meant to is `done`, or `1/1 (2 done)` where others go on. `2/2 (beside shop_vpn)` is a global service that has none
-/// on other nodes.
+/// Formats the REPLICAS column.
+///
+/// Docker's forms are `2/3`, `3/3 (max 1 per node)` and, for jobs, `1/1 (4/5 completed)`. Completed
+/// tasks of other services appear as `done` or `1/1 (2 done)`. A global service restricted to
+/// another service's nodes shows `2/2 (co-located with shop_vpn)`.
 pub(super) fn replicas(service: &Service, counts: &ServiceCounts) -> String {
     let spec = service.spec.clone().unwrap_or_default();
     let running = format!("{}/{}", counts.running, counts.desired);
@@ -48,7 +50,7 @@ pub(super) fn replicas(service: &Service, counts: &ServiceCounts) -> String {
             let others = task.companions().join(", ");
             let is_global = matches!(mode(&spec), Some(Mode::Global(_)));
             match task.placement.unwrap_or_default().max_replicas_per_node {
-                _ if is_global && !others.is_empty() => format!("{running} (beside {others})"),
+                _ if is_global && !others.is_empty() => format!("{running} (co-located with {others})"),
                 0 => running,
                 most => format!("{running} (max {most} per node)"),
             }
@@ -65,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn jobs_show_how_far_they_are() {
+    fn jobs_show_completions() {
         let mode =
             Mode::ReplicatedJob(ReplicatedJobMode { max_concurrent: 1, total_completions: 5 });
         let mut spec =
@@ -87,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_global_service_says_beside_whom_it_is() {
+    fn global_service_shows_colocation() {
         let volumes_from = vec![VolumesFrom { service: "shop_db".to_owned(), read_only: true }];
         let task = Some(TaskSpec { volumes_from, ..TaskSpec::default() });
         let shown = |mode: Mode| {
@@ -96,12 +98,12 @@ mod tests {
             let counts = ServiceCounts { running: 2, desired: 2, ..ServiceCounts::default() };
             replicas(&Service { spec: Some(spec), ..Service::default() }, &counts)
         };
-        assert_eq!(shown(Mode::Global(GlobalMode {})), "2/2 (beside shop_db)");
+        assert_eq!(shown(Mode::Global(GlobalMode {})), "2/2 (co-located with shop_db)");
         assert_eq!(shown(Mode::Replicated(ReplicatedMode { replicas: 2 })), "2/2");
     }
 
     #[test]
-    fn what_has_ended_as_it_was_meant_to_is_done_and_not_missing() {
+    fn completed_tasks_show_as_done() {
         let shown = |running, desired, completed| {
             let counts = ServiceCounts { running, desired, completed, ..ServiceCounts::default() };
             replicas(&Service::default(), &counts)

@@ -1,5 +1,5 @@
-//! What a service is made of: the options that `create` and `update` share. Only what is given
-//! changes a spec; in lists, something of the same name, target or the like is replaced.
+//! Options shared by `service create` and `service update`. Only flags that are set change the
+//! spec. In lists, an entry replaces any with the same key, such as a name or target.
 
 mod container;
 mod dns;
@@ -33,45 +33,46 @@ use crate::command::container::port::Published;
 use crate::host::credentials;
 use crate::ui::output;
 
-/// The service.
+/// Flags that configure a service.
 #[derive(Debug, Args)]
 pub(super) struct Options {
-    /// Number of tasks; of a replicated job: how many shall end well
+    /// Number of tasks, or of successful completions for a replicated job
     #[arg(long, value_name = "NUMBER")]
     replicas: Option<u64>,
-    /// Tasks of a replicated job that run at the same time; 0: all
+    /// Number of job tasks to run concurrently; 0 for all
     #[arg(long, value_name = "NUMBER")]
     max_concurrent: Option<u64>,
-    /// Label of the service: NAME=VALUE
+    /// Set a service label (NAME=VALUE)
     #[arg(short, long, alias = "label-add")]
     label: Vec<String>,
-    /// Network, by name or id, or name=NETWORK,alias=NAME,…; host: the node's own, none: none at all
+    /// Attach to a network: a name or ID, name=NETWORK,alias=NAME,…, host, or none
     #[arg(long, alias = "network-add", value_parser = network::parse)]
     network: Vec<NetworkAttachmentSpec>,
     /// Publish a port: [[ADDRESS:]PORT:]PORT[/udp], or
-    /// target=PORT,published=PORT,mode=ingress|host,protocol=tcp|udp|sctp,proxy-protocol=true|false;
-    /// with mode=host and without published, each task's node picks one, and of a range the first
-    /// that is free there
+    /// target=PORT,published=PORT,mode=ingress|host,protocol=tcp|udp|sctp,proxy-protocol=true|false
+    ///
+    /// With mode=host, each node picks a free port if published is omitted, or the first free port
+    /// if it is a range.
     #[arg(short, long, alias = "publish-add", value_name = "PORT", value_parser = port::parse)]
     publish: Vec<Published>,
-    /// How the service's name resolves: to an address of its own, or to its tasks' [default: vip]
+    /// Resolve the service name to a virtual IP (vip) or to the task IPs (dnsrr) [default: vip]
     #[arg(long, value_enum, value_name = "MODE")]
     endpoint_mode: Option<Endpoint>,
-    /// A client's connections all go to one task while that is there
+    /// Route all of a client's connections to the same task while it is available
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, value_name = "true|false")]
     sticky: Option<bool>,
-    /// Replace a lost task only when it is known not to run any more
+    /// Replace an unreachable task only after it is known to have stopped
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, value_name = "true|false")]
     fenced: Option<bool>,
-    /// Send your login at the image's registry along: the managers keep it, encrypted, for nodes that run
-    /// the service's tasks
+    /// Send your registry credentials to the managers, which store them encrypted for the service's
+    /// nodes
     #[arg(long)]
     with_registry_auth: bool,
-    /// Don't ask the image's registry what the name means now: each node takes what it has or finds
+    /// Do not query the registry to resolve the image digest; each node resolves the tag itself
     #[arg(long)]
     no_resolve_image: bool,
-    /// The agent's socket, which other commands take as --host
-    // With the id of the global option, it is that, and --host is free for lines of /etc/hosts.
+    /// Agent socket to connect to (--host in other commands)
+    // Reusing the global option's ID overrides it and frees `--host` for /etc/hosts entries.
     #[arg(id = "host", long = "socket", value_name = "URL")]
     socket: Option<String>,
     #[command(flatten, next_help_heading = "Container")]
@@ -88,7 +89,7 @@ pub(super) struct Options {
     update: rollout::Forwards,
     #[command(flatten, next_help_heading = "Rollbacks")]
     rollback: rollout::Backwards,
-    #[command(flatten, next_help_heading = "Schedule of a job")]
+    #[command(flatten, next_help_heading = "Job schedule")]
     schedule: schedule::When,
 }
 
@@ -98,23 +99,23 @@ enum Endpoint {
     Dnsrr,
 }
 
-/// Ids of networks by their names.
+/// Maps network names to IDs.
 pub(super) type Networks = BTreeMap<String, String>;
 
 impl Options {
-    /// Whether the names of networks have to be known.
+    /// Returns whether any `--network` flag needs a name lookup.
     pub(super) fn has_networks(&self) -> bool {
         !self.network.is_empty()
     }
 
-    /// The login that is to go along with the service.
+    /// Returns the registry credentials to send if `--with-registry-auth` is set.
     pub(super) fn login(&self, spec: &ServiceSpec) -> Option<RegistryLogin> {
         let container = spec.task.as_ref().and_then(|task| task.container.as_ref());
         let image = container.map(|container| &container.image).filter(|_| self.with_registry_auth);
         image.and_then(|image| credentials_to_send(image, &credentials::for_image, &output::note))
     }
 
-    /// Names the image by what its registry has under the name now.
+    /// Pins the image to its current digest, unless `--no-resolve-image` is set.
     pub(super) async fn pin(&self, client: &Client, spec: &mut ServiceSpec) {
         if !self.no_resolve_image {
             let services = vec![Pinned { spec, current: None }];
@@ -122,15 +123,17 @@ impl Options {
         }
     }
 
-    /// Whether the service is to be run again and again.
+    /// Returns whether a schedule was specified.
     pub(super) fn has_schedule(&self) -> bool {
         self.schedule.is_set()
     }
 
-    /// Changes what was given. A network that `networks` doesn't know stays a name.
+    /// Applies the flags that are set to `spec`. Network names missing from `networks` are left
+    /// unresolved.
     ///
     /// # Errors
-    /// Something that the service's mode has no use for, or a file that can't be read.
+    ///
+    /// Returns an error if a flag is invalid for the service's mode or a file cannot be read.
     pub(super) fn apply(&self, spec: &mut ServiceSpec, networks: &Networks) -> anyhow::Result<()> {
         self.count(spec)?;
         spec.labels.extend(pairs::<Vec<_>>(&self.label));
@@ -152,7 +155,7 @@ impl Options {
             if let Some(id) = networks.get(&attached.network_id) {
                 attached.network_id.clone_from(id);
             }
-            // One of the node's own takes the place of all others, and gives way to any.
+            // `host` and `none` replace all networks, and any network replaces them.
             match ["host", "none"].contains(&attached.network_id.as_str()) {
                 true => task.networks.clear(),
                 false => task.container.get_or_insert_default().network_mode.clear(),
@@ -170,7 +173,7 @@ impl Options {
         self.container.apply(container)
     }
 
-    /// How many tasks there are, and what goes with the mode.
+    /// Applies the replica flags and checks the flags that depend on the service mode.
     fn count(&self, spec: &mut ServiceSpec) -> anyhow::Result<()> {
         let word = mode::word(spec);
         let is_job = matches!(
@@ -179,8 +182,8 @@ impl Options {
         );
         if is_job && self.restart.is_for_ever() {
             bail!(
-                "--restart-condition any: a task of a {word} that has ended well is not started \
-                 again; take on-failure or none"
+                "--restart-condition any is not valid for a {word}, whose tasks never restart \
+                 after succeeding; use on-failure or none"
             );
         }
         let mut mode = spec.mode.as_mut().and_then(|mode| mode.mode.as_mut());
@@ -188,20 +191,20 @@ impl Options {
             match &mut mode {
                 Some(Mode::Replicated(mode)) => mode.replicas = replicas,
                 Some(Mode::ReplicatedJob(mode)) => mode.total_completions = replicas,
-                _ => bail!("--replicas: a {word} service has one task on each node"),
+                _ => bail!("cannot use --replicas: a {word} service has one task on each node"),
             }
         }
         if let Some(concurrent) = self.max_concurrent {
             match &mut mode {
                 Some(Mode::ReplicatedJob(mode)) => mode.max_concurrent = concurrent,
-                _ => bail!("--max-concurrent: only a replicated job has it, not a {word} service"),
+                _ => bail!("--max-concurrent requires a replicated job, not a {word} service"),
             }
         }
         Ok(())
     }
 }
 
-/// Takes the place of the one that is the same but for details, or comes last.
+/// Replaces the first item for which `same` holds, or appends `new`.
 fn put<T>(list: &mut Vec<T>, new: T, same: impl Fn(&T, &T) -> bool) {
     match list.iter_mut().find(|old| same(old, &new)) {
         Some(old) => *old = new,
@@ -209,8 +212,8 @@ fn put<T>(list: &mut Vec<T>, new: T, same: impl Fn(&T, &T) -> bool) {
     }
 }
 
-/// Writes a change alone: something that is not set stays so. An empty message beside none would
-/// be another spec, and new tasks.
+/// Edits an optional message, leaving it `None` if nothing changes. Replacing `None` with an empty
+/// message would change the spec and recreate the tasks.
 pub(super) fn edit<T: Clone + Default + PartialEq>(
     field: &mut Option<T>,
     change: impl FnOnce(&mut T),

@@ -1,4 +1,4 @@
-//! `ctl service rollback`.
+//! Implements `ctl service rollback`.
 
 use std::process::ExitCode;
 
@@ -10,18 +10,20 @@ use super::wait::{MONITOR, Wait};
 use crate::client::Client;
 use crate::ui::output;
 
-/// Make a service what it was before its last change, and wait until it is.
+/// Revert a service to its previous revision and wait for it to converge.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The number of replicas stays as it is. \"ctl service history\" shows the revisions.\n\nExamples:\n  ctl service rollback web\n  ctl service rollback --to 3 web"
+    after_help = "The number of replicas is not changed. \"ctl service history\" shows the revisions.\n\
+         \n\
+         Examples:\n  ctl service rollback web\n  ctl service rollback --to 3 web"
 )]
 pub(crate) struct Rollback {
-    /// What it was at this revision [default: the one before the last]
+    /// Revision to roll back to [default: the previous revision]
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     to: Option<u64>,
     #[command(flatten)]
     wait: Wait,
-    /// The service
+    /// Service name or ID
     service: String,
 }
 
@@ -29,7 +31,7 @@ pub(super) async fn run(client: &mut Client, args: Rollback) -> anyhow::Result<E
     go_back(client, args.service, args.to, &args.wait).await
 }
 
-/// To the revision before the last when none is named.
+/// Rolls a service back to revision `to`, or to the previous revision if it is `None`.
 pub(super) async fn go_back(
     client: &mut Client,
     service: String,
@@ -40,11 +42,11 @@ pub(super) async fn go_back(
         RollbackServiceRequest { service: service.clone(), revision: to.unwrap_or_default() };
     let answer = client.control.rollback_service(request).await?.into_inner();
     let Some(changed) = answer.service else {
-        bail!("service {service} went away while it was rolled back");
+        bail!("service {service} was removed during the rollback");
     };
     output::line(match answer.unchanged {
-        true => format!("{service} is as it was at revision {} already", answer.revision),
-        false => format!("{service} goes back to revision {}", answer.revision),
+        true => format!("{service} already matches revision {}", answer.revision),
+        false => format!("{service} is rolling back to revision {}", answer.revision),
     })?;
     wait.for_service(client, changed, MONITOR).await
 }

@@ -1,4 +1,4 @@
-//! `ctl service scale`.
+//! Implements `ctl service scale`.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -11,11 +11,12 @@ use super::wait::Wait;
 use crate::client::Client;
 use crate::ui::output;
 
-/// Give services another number of replicas, or replicated jobs of tasks that are to end well, and wait.
+/// Set the replica count of services, or the completion count of replicated jobs, and wait for them
+/// to converge.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  ctl service scale web=5\n  ctl service scale web=5 worker=0")]
 pub(crate) struct Scale {
-    /// SERVICE=REPLICAS
+    /// Services and their new replica counts
     #[arg(required = true, value_name = "SERVICE=REPLICAS", value_parser = replicas)]
     services: Vec<(String, u64)>,
     #[command(flatten)]
@@ -34,7 +35,7 @@ pub(super) async fn run(client: &mut Client, args: Scale) -> anyhow::Result<Exit
         let request = ScaleServiceRequest { service: service.clone(), replicas };
         let answer = client.control.scale_service(request).await?.into_inner();
         let Some(changed) = answer.service else {
-            bail!("service {service} went away while it was scaled");
+            bail!("service {service} was removed while it was being scaled");
         };
         output::line(format!("{service} scaled to {replicas}"))?;
         scaled.push(changed);

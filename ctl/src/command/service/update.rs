@@ -1,4 +1,4 @@
-//! `ctl service update`.
+//! Implements `ctl service update` and `ctl service restart`.
 
 use std::process::ExitCode;
 
@@ -13,38 +13,47 @@ use super::wait::{MONITOR, Wait};
 use crate::client::Client;
 use crate::ui::output;
 
-/// Change a service, and wait until its tasks are as asked for.
+/// Update a service and wait for it to converge.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "What is named again replaces what was there: a variable of the same name, a mount at the same place,\na published port of the same number. Docker's spellings with -add, such as --env-add,\nmean the same. Without an option, an update that was paused goes on.\n\nExamples:\n  ctl service update --image web:1.1 web\n  ctl service update --update-parallelism 2 --update-failure-action rollback --image web:1.2 web\n  ctl service update -e LEVEL=debug --env-rm TRACE --publish-rm 80 web\n  ctl service update --force web\n  ctl service update --rollback web"
+    after_help = "A new value replaces an existing variable with the same name, mount with the same \
+         target, or port\n\
+         with the same published number. Docker's -add flags, such as --env-add, are accepted as \
+         aliases.\n\
+         Run without options to resume a paused update.\n\
+         \n\
+         Examples:\n  ctl service update --image web:1.1 web\n  ctl service update \
+         --update-parallelism 2 --update-failure-action rollback --image web:1.2 web\n  ctl \
+         service update -e LEVEL=debug --env-rm TRACE --publish-rm 80 web\n  ctl service update \
+         --force web\n  ctl service update --rollback web"
 )]
 pub(crate) struct Update {
-    /// The service
+    /// Service name or ID
     service: String,
 
-    /// The image
+    /// Service image
     #[arg(long)]
     image: Option<String>,
-    /// Command and arguments instead of the image's, split as a shell does; empty: the image's
+    /// Override the image's command, using shell-style quoting; an empty value restores it
     #[arg(long, value_name = "COMMAND", value_parser = Words::parse, allow_hyphen_values = true)]
     args: Option<Words>,
-    /// Replace all tasks, though nothing of what they are made of changes; a job runs anew
+    /// Replace all tasks even if nothing changed; reruns a job
     #[arg(long)]
     force: bool,
-    /// Go back to the revision before the last, as "ctl service rollback" does
+    /// Roll back to the previous revision (same as "ctl service rollback")
     #[arg(long)]
     rollback: bool,
-    /// Begin no more runs of a scheduled job
+    /// Suspend future runs of a scheduled job
     #[arg(long, conflicts_with = "resume_schedule")]
     suspend: bool,
-    /// Begin runs of a scheduled job again
+    /// Resume a suspended schedule
     #[arg(long)]
     resume_schedule: bool,
     #[command(flatten)]
     wait: Wait,
     #[command(flatten)]
     options: Options,
-    #[command(flatten, next_help_heading = "What goes")]
+    #[command(flatten, next_help_heading = "Removal")]
     removals: Removals,
 }
 
@@ -87,7 +96,7 @@ pub(super) async fn run(client: &mut Client, args: Update) -> anyhow::Result<Exi
     args.apply(&mut spec, &networks)?;
     if args.rollback {
         if spec != old {
-            bail!("--rollback makes the service what it was; other changes are for another update");
+            bail!("--rollback cannot be combined with other changes; apply them in a separate update");
         }
         return rollback::go_back(client, args.service, None, &args.wait).await;
     }
@@ -98,16 +107,16 @@ pub(super) async fn run(client: &mut Client, args: Update) -> anyhow::Result<Exi
     let login = args.options.login(&spec);
     let request = UpdateServiceRequest { service: service.id, version, spec: Some(spec), login };
     let Some(changed) = client.control.update_service(request).await?.into_inner().service else {
-        bail!("service {} went away while it was updated", args.service);
+        bail!("service {} was removed during the update", args.service);
     };
     output::line(&args.service)?;
     args.wait.for_service(client, changed, MONITOR).await
 }
 
-/// Replace all tasks of services by new ones, as "ctl service update --force" does.
+/// Replace all tasks of one or more services (same as "ctl service update --force").
 #[derive(Debug, Args)]
 pub(crate) struct Restart {
-    /// The services
+    /// Service names or IDs
     #[arg(required = true)]
     services: Vec<String>,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! What `ctl service update` takes away from a service.
+//! The `--*-rm` flags of `ctl service update`.
 
 use std::net::IpAddr;
 
@@ -11,74 +11,74 @@ use super::options::{Networks, edit, host, option_name, same_variable};
 use crate::cli::platform::platform;
 use crate::ui::output;
 
-/// What is to go, by name.
+/// Flags that remove entries from a service.
 #[derive(Debug, Args)]
 pub(super) struct Removals {
-    /// Variable
+    /// Remove an environment variable
     #[arg(long, value_name = "NAME")]
     env_rm: Vec<String>,
-    /// Label of the service
+    /// Remove a service label
     #[arg(long, value_name = "NAME")]
     label_rm: Vec<String>,
-    /// Label of the containers
+    /// Remove a container label
     #[arg(long, value_name = "NAME")]
     container_label_rm: Vec<String>,
-    /// Mount, by its place in the container
+    /// Remove a mount by its target path
     #[arg(long, value_name = "TARGET")]
     mount_rm: Vec<String>,
-    /// Published port, by the container's: 80, 53/udp
+    /// Remove a published port by its target port (e.g. 80 or 53/udp)
     #[arg(long, value_name = "PORT", value_parser = Target::parse)]
     publish_rm: Vec<Target>,
-    /// Rule on nodes
+    /// Remove a placement constraint
     #[arg(long, value_name = "CONSTRAINT")]
     constraint_rm: Vec<String>,
-    /// What tasks are spread over: spread=node.labels.zone
+    /// Remove a placement preference (e.g. spread=node.labels.zone)
     #[arg(long, value_name = "PREFERENCE", value_parser = spread)]
     placement_pref_rm: Vec<String>,
-    /// Affinity and anti-affinity to a service
+    /// Remove the affinity and anti-affinity rules for a service
     #[arg(long, value_name = "SERVICE")]
     affinity_rm: Vec<String>,
-    /// Platform: OS/ARCHITECTURE[/VARIANT]
+    /// Remove a platform (OS/ARCHITECTURE[/VARIANT])
     #[arg(long, value_name = "PLATFORM", value_parser = platform)]
     platform_rm: Vec<Platform>,
-    /// Generic resource
+    /// Remove a generic resource
     #[arg(long, value_name = "KIND")]
     generic_resource_rm: Vec<String>,
-    /// Secret
+    /// Remove a secret
     #[arg(long, value_name = "NAME")]
     secret_rm: Vec<String>,
-    /// Config
+    /// Remove a config
     #[arg(long, value_name = "NAME")]
     config_rm: Vec<String>,
-    /// Network, by name or id
+    /// Remove a network by name or ID
     #[arg(long, value_name = "NETWORK")]
     network_rm: Vec<String>,
-    /// Name in /etc/hosts: NAME[:ADDRESS]
+    /// Remove an /etc/hosts entry (NAME[:ADDRESS])
     #[arg(long, value_name = "NAME")]
     host_rm: Vec<String>,
-    /// DNS server
+    /// Remove a DNS server
     #[arg(long, value_name = "ADDRESS")]
     dns_rm: Vec<IpAddr>,
-    /// Domain that names are searched in
+    /// Remove a DNS search domain
     #[arg(long, value_name = "DOMAIN")]
     dns_search_rm: Vec<String>,
-    /// Option of resolv.conf(5), by its name: ndots
+    /// Remove a DNS option by name (e.g. ndots)
     #[arg(long, value_name = "NAME")]
     dns_option_rm: Vec<String>,
-    /// Further group
+    /// Remove a supplementary group
     #[arg(long, value_name = "GROUP")]
     group_rm: Vec<String>,
-    /// Kernel parameter
+    /// Remove a kernel parameter
     #[arg(long, value_name = "NAME")]
     sysctl_rm: Vec<String>,
-    /// Limit of setrlimit(2)
+    /// Remove a ulimit
     #[arg(long, value_name = "NAME")]
     ulimit_rm: Vec<String>,
 }
 
-/// What was asked to go and is not there is told of; it is no failure.
+/// Warns that an entry to remove does not exist. This is not an error.
 fn missing(option: &str, name: &str) {
-    output::note(format!("warning: --{option} {name}: the service has none"));
+    output::note(format!("warning: --{option} {name}: not set on the service"));
 }
 
 fn take<T>(list: &mut Vec<T>, option: &str, name: &str, is: impl Fn(&T) -> bool) {
@@ -90,7 +90,7 @@ fn take<T>(list: &mut Vec<T>, option: &str, name: &str, is: impl Fn(&T) -> bool)
 }
 
 impl Removals {
-    /// Whether the names of networks have to be known.
+    /// Returns whether any `--network-rm` flag needs a name lookup.
     pub(super) fn has_networks(&self) -> bool {
         !self.network_rm.is_empty()
     }
@@ -170,7 +170,7 @@ impl Removals {
             }
         }
         for line in &self.host_rm {
-            // With an address it is that line alone.
+            // If an address is given, remove only that entry.
             let whole = host(line).ok();
             take(&mut container.extra_hosts, "host-rm", line, |own| match &whole {
                 Some(whole) => own == whole,
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_named_goes_and_the_rest_stays() {
+    fn removes_only_named_entries() {
         let network = |id: &str| NetworkAttachmentSpec {
             network_id: id.to_owned(),
             ..NetworkAttachmentSpec::default()

@@ -1,4 +1,4 @@
-//! Whether, and how long, commands wait for a service to be as asked for.
+//! Flags that control how commands wait for a service to converge.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -10,26 +10,25 @@ use shoal_proto::v1::Service;
 use crate::client::Client;
 use crate::ui::rollout_progress::{Patience, awaited, follow};
 
-/// For tasks that are new: a program that ends right after its start is not up.
+/// How long new tasks must keep running, so that an immediate crash is not reported as success.
 pub(super) const MONITOR: Duration = Duration::from_secs(1);
 
-/// How a command waits.
+/// The `--detach`, `--timeout` and `--quiet` flags.
 #[derive(Debug, Args)]
 pub(super) struct Wait {
-    /// Don't wait until it is done
+    /// Exit immediately instead of waiting for the service to converge
     #[arg(short, long)]
     detach: bool,
-    /// Give up waiting after this long; 0: never
+    /// Maximum time to wait; 0 waits indefinitely
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration::parse)]
     timeout: Duration,
-    /// Don't show how it gets on
+    /// Suppress progress output
     #[arg(short, long)]
     quiet: bool,
 }
 
 impl Wait {
-    /// Waits for a service that the managers have just changed, and gave back so. Its tasks must
-    /// run for the monitor time.
+    /// Waits until the just-updated `service` has converged and its tasks have run for `monitor`.
     pub(super) async fn for_service(
         &self,
         client: &mut Client,

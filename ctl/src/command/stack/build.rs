@@ -1,4 +1,4 @@
-//! Images that services of a stack are built from: `ctl stack build`, and what a deploy builds before it begins.
+//! Builds service images for `ctl stack build` and `ctl stack deploy`.
 
 use std::process::ExitCode;
 
@@ -16,52 +16,53 @@ use crate::command::build::run::{self, Destination, Job, Outcome};
 use crate::command::container::options::build_args;
 use crate::host::untrusted_path::Foreign;
 
-/// Build the images of services that have build:, as "ctl stack deploy" does before it begins.
+/// Build the images of services that have a build section, without deploying.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  ctl stack build\n  ctl stack build --pull --push web worker")]
 pub(crate) struct Build {
     #[command(flatten)]
     files: Files,
-    /// Name of the stack [default: as for deploy]
+    /// Stack name [default: same as for deploy]
     #[arg(short, long, value_name = "NAME")]
     project_name: Option<String>,
-    /// Those of these services, and what they are made of [default: all]
+    /// Services to build, along with their base images [default: all]
     services: Vec<String>,
-    /// Also those of the services that they depend on
+    /// Also build the services' dependencies
     #[arg(long)]
     with_dependencies: bool,
     #[command(flatten)]
     how: How,
-    /// Send the images to their registries
+    /// Push the built images
     #[arg(long)]
     push: bool,
-    /// Print nothing but what is wrong
+    /// Print only errors
     #[arg(short, long)]
     quiet: bool,
-    /// Say what the Dockerfiles get wrong, and build nothing
+    /// Check the Dockerfiles for problems without building
     #[arg(long)]
     check: bool,
 }
 
-/// What goes before the file.
+/// Build flags that override the compose file.
 #[derive(Debug, Args)]
 struct How {
-    /// Set an ARG of all: NAME=VALUE, or NAME for its value here
+    /// Set a build-time variable for all services (NAME=VALUE, or NAME to read it from the
+    /// environment)
     #[arg(long, value_name = "ARGUMENT")]
     build_arg: Vec<String>,
-    /// Agent for RUN --mount=type=ssh of all: default for yours, or NAME=SOCKET
+    /// SSH agent socket for RUN --mount=type=ssh in all services ("default" or NAME=SOCKET)
     #[arg(long, value_name = "AGENT")]
     ssh: Vec<String>,
-    /// What RUN may ask for, also where the file does not let it: network.host, security.insecure
+    /// Allow a privileged entitlement for all services (network.host, security.insecure)
     #[arg(long, value_name = "RIGHT")]
     allow: Vec<String>,
-    /// Ask registries for newer base images
+    /// Always attempt to pull newer base images
     #[arg(long)]
     pull: bool,
-    /// Run all steps again
+    /// Do not use the cache when building
     #[arg(long)]
     no_cache: bool,
-    /// How progress is shown
+    /// Set the type of progress output
     #[arg(long, value_enum, default_value = "auto", env = "BUILDKIT_PROGRESS")]
     progress: Style,
 }
@@ -117,7 +118,7 @@ impl How {
             job.spec.ssh.retain(|one| one.id != id);
             job.spec.ssh.push(crate::command::build::secret::ssh(id, socket, foreign)?);
         }
-        // It gives the host away, and the file may be somebody else's.
+        // This entitlement grants control of the host, and the compose file may be untrusted.
         job.spec.entitlements.retain(|right| right != "security.insecure");
         job.spec.entitlements.extend(self.allow.iter().cloned());
         job.spec.pull |= self.pull;
@@ -126,8 +127,8 @@ impl How {
     }
 }
 
-/// Builds what a deploy needs, and has the services run just that. Where nothing has changed, they are as they were.
-/// Some: it is over.
+/// Builds the images for a deploy and pins the services to their digests, so that unchanged images
+/// cause no update. Returns an exit code if the deploy must stop.
 pub(super) async fn before_deploy(
     client: &mut Client,
     source: &Opened,
@@ -147,7 +148,7 @@ pub(super) async fn before_deploy(
     Ok(None)
 }
 
-/// How progress is shown where no option says it.
+/// Returns the progress style, using `COMPOSE_PROGRESS` or `BUILDKIT_PROGRESS` if it is `Auto`.
 fn style(stack: &Stack, asked: Style) -> anyhow::Result<Style> {
     let said = ["COMPOSE_PROGRESS", "BUILDKIT_PROGRESS"].into_iter().find_map(|name| {
         let value = stack.variable(name).filter(|value| !value.is_empty());
@@ -155,7 +156,7 @@ fn style(stack: &Stack, asked: Style) -> anyhow::Result<Style> {
     });
     match said.filter(|_| asked == Style::Auto) {
         Some((name, value)) => Style::from_str(value, true)
-            .map_err(|_| anyhow!("{name} is {value:?}; want auto, plain, tty, json or quiet")),
+            .map_err(|_| anyhow!("invalid {name} value {value:?}: expected auto, plain, tty, json or quiet")),
         None => Ok(asked),
     }
 }

@@ -1,4 +1,4 @@
-//! `ctl stack config`.
+//! Implements `ctl stack config`, which prints the resolved compose project.
 
 use anyhow::bail;
 use clap::{Args, ValueEnum};
@@ -11,15 +11,15 @@ use crate::ui::output;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Format {
-    /// To be read again: a dollar is two.
+    /// YAML that can be loaded again, with $ escaped as $$.
     Yaml,
     Json,
 }
 
-/// Show what compose files say together.
+/// Print the merged and resolved compose file.
 ///
-/// Variables are replaced, short forms written out, files merged, includes and extended services
-/// followed. What the cluster can't do yet is shown all the same; only `ctl stack deploy` refuses it.
+/// Interpolates variables, expands short syntax, merges files, and resolves include and extends.
+/// Unsupported features are printed too; only `ctl stack deploy` rejects them.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  ctl stack config -f app.yml -f production.yml\n  ctl stack config --images\n  ctl stack config --profile '*' --format json"
@@ -28,8 +28,8 @@ pub(crate) struct Config {
     #[command(flatten)]
     files: Files,
 
-    /// Name of the stack [default: COMPOSE_PROJECT_NAME, else the files' name:, else the folder's
-    /// name]
+    /// Stack name [default: COMPOSE_PROJECT_NAME, then name: in the compose file, then the
+    /// directory name]
     #[arg(short, long, value_name = "NAME")]
     project_name: Option<String>,
 
@@ -40,29 +40,29 @@ pub(crate) struct Config {
     part: Part,
 }
 
-/// One of them at the most.
+/// Mutually exclusive flags that select what to print.
 #[derive(Debug, Args)]
 #[group(multiple = false)]
 struct Part {
-    /// Print the names of the services alone
+    /// Print the service names, one per line
     #[arg(long)]
     services: bool,
-    /// Print the images alone
+    /// Print the image names, one per line
     #[arg(long)]
     images: bool,
-    /// Print the names of the volumes alone
+    /// Print the volume names, one per line
     #[arg(long)]
     volumes: bool,
-    /// Print the names of the networks alone
+    /// Print the network names, one per line
     #[arg(long)]
     networks: bool,
-    /// Print the profiles that services have
+    /// Print the profile names, one per line
     #[arg(long)]
     profiles: bool,
-    /// Print the variables that the files name, with their defaults
+    /// Print the referenced variables and their defaults
     #[arg(long)]
     variables: bool,
-    /// Print a hash of each service, which changes with what it is
+    /// Print the configuration hash of each service
     #[arg(long)]
     hash: bool,
 }
@@ -70,7 +70,7 @@ struct Part {
 impl Config {
     pub(crate) fn run(&self) -> anyhow::Result<()> {
         let opened = self.files.open()?;
-        // Who asks for them may not have set them yet.
+        // List variables without loading the project, since required ones may still be unset.
         if self.part.variables {
             return variables(&opened);
         }
@@ -80,7 +80,7 @@ impl Config {
                 opened.warn(&loaded.warnings);
                 self.show(&loaded)
             }
-            Err(errors) => bail!("the compose file can't be used\n{errors}"),
+            Err(errors) => bail!("cannot use the compose file\n{errors}"),
         }
     }
 
@@ -103,7 +103,7 @@ impl Config {
 fn variables(opened: &Opened) -> anyhow::Result<()> {
     let named = match shoal_compose::variables(opened.sources.clone(), &opened.reader()) {
         Ok(named) => named,
-        Err(errors) => bail!("the compose file can't be used\n{errors}"),
+        Err(errors) => bail!("cannot use the compose file\n{errors}"),
     };
     let rows: Vec<Vec<String>> = named
         .iter()
@@ -121,7 +121,7 @@ fn hashes(project: &Project) -> anyhow::Result<()> {
     let services = project.get("services").and_then(Value::as_object);
     for (name, service) in services.into_iter().flatten() {
         let mut service = service.clone();
-        // The order of a file means nothing.
+        // Key order must not affect the hash.
         service.sort_all_objects();
         output::line(format!("{name} {:x}", Sha256::digest(service.to_string())))?;
     }

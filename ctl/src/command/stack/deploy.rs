@@ -1,4 +1,4 @@
-//! `ctl stack deploy`.
+//! Implements `ctl stack deploy`.
 
 use std::io::IsTerminal;
 use std::process::ExitCode;
@@ -21,13 +21,14 @@ use crate::ui::confirm::confirm;
 use crate::ui::output;
 use crate::ui::rollout_progress::{Patience, awaited, follow};
 
-/// Make a stack what a compose file says, and wait until it runs.
+/// Deploy or update a stack from a compose file and wait for it to converge.
 ///
-/// Services that are new are created, those that changed are updated one task at a time, those
-/// that the file no longer has are removed. Deploying the same file again changes only services whose
-/// images' tags mean something else by now. Services of
-/// the stack that did not come from this very file stay, unless --prune or an answer says otherwise. Those whose
-/// profile is not asked for stay in any case.
+/// Creates new services, applies rolling updates to changed services, and removes services that
+/// were deleted from the file. Redeploying an unchanged file updates only services whose image tags
+/// now point to a different digest.
+///
+/// Services in the stack that came from a different file are kept unless you pass --prune or
+/// confirm their removal. Services with inactive profiles are always kept.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  ctl stack deploy -f app.yml\n  ctl stack deploy -f app.yml shop\n  cat app.yml | ctl stack deploy -f - shop"
@@ -36,11 +37,11 @@ pub(crate) struct Deploy {
     #[command(flatten)]
     files: Files,
 
-    /// Name of the stack [default: COMPOSE_PROJECT_NAME, else the files' name:, else the folder's
-    /// name]
+    /// Stack name [default: COMPOSE_PROJECT_NAME, then name: in the compose file, then the
+    /// directory name]
     name: Option<String>,
 
-    /// Remove all services of the stack that the file does not have, wherever they came from [default:
+    /// Remove all of the stack's services that are not in the compose file [default:
     /// COMPOSE_REMOVE_ORPHANS]
     #[arg(
         long,
@@ -52,49 +53,48 @@ pub(crate) struct Deploy {
     )]
     prune: Option<bool>,
 
-    /// Send your logins at the images' registries along: the managers keep them, encrypted, for nodes that
-    /// run the services' tasks
+    /// Send your registry credentials to the managers, which store them encrypted for the services'
+    /// nodes
     #[arg(long)]
     with_registry_auth: bool,
 
-    /// When to ask registries what images' names mean. All tasks run what was found then
+    /// When to query the registry to pin images to a digest
     #[arg(long, value_enum, value_name = "WHEN", default_value = "always")]
     resolve_image: Resolve,
 
-    /// Build all images of services that have build:, whatever their pull_policy says [default: those in which
-    /// something has changed]
+    /// Build all images regardless of pull_policy [default: build changed images]
     #[arg(long, overrides_with = "no_build")]
     build: bool,
 
-    /// Build no image; take those that are here or at their registries
+    /// Do not build images; use local or registry images
     #[arg(long, overrides_with = "build")]
     no_build: bool,
 
-    /// Don't wait until the tasks run
+    /// Exit immediately instead of waiting for the services to converge
     #[arg(short, long)]
     detach: bool,
 
-    /// Show nothing on the way
+    /// Suppress progress output
     #[arg(short, long)]
     quiet: bool,
 
-    /// Give up waiting after this long; 0: never
+    /// Maximum time to wait; 0 waits indefinitely
     #[arg(long, default_value = "5m", value_parser = duration::parse)]
     timeout: Duration,
 
-    /// How long all tasks must have run before the deploy counts as done
+    /// Time that all tasks must stay running for the deploy to succeed
     #[arg(long, default_value = "1s", value_parser = duration::parse)]
     monitor: Duration,
 }
 
-/// When it is looked up what an image's name means.
+/// When to resolve an image tag to a digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Resolve {
-    /// At each deploy: a new image behind the same tag is a new version of the service.
+    /// On every deploy; a new digest for the same tag updates the service.
     Always,
-    /// When the name has changed.
+    /// Only when the image name has changed.
     Changed,
-    /// Not at all: each node takes what it has or finds.
+    /// Never; each node resolves the tag itself.
     Never,
 }
 
@@ -109,12 +109,12 @@ impl From<Resolve> for pin::Resolve {
 }
 
 impl Deploy {
-    /// Reads the files, and those that they name. Warnings go to standard error.
+    /// Loads the compose files and the files they reference. Warnings go to stderr.
     pub(crate) fn load(&self) -> anyhow::Result<Loaded> {
         if let Some(name) = self.name.as_ref().filter(|_| self.files.is_usual())
             && [".yml", ".yaml"].iter().any(|end| name.ends_with(end))
         {
-            bail!("{name} can't be a stack's name; did you mean -f {name}?");
+            bail!("invalid stack name {name}; did you mean -f {name}?");
         }
         let mut loaded = self.files.stack(self.name.as_deref())?;
         read_files(&loaded.source, &mut loaded.stack)?;
@@ -129,8 +129,8 @@ impl Deploy {
         };
         match (are_removed, is_on("COMPOSE_IGNORE_ORPHANS")?) {
             (true, true) => bail!(
-                "COMPOSE_IGNORE_ORPHANS leaves services that the file does not have, and --prune or \
-                 COMPOSE_REMOVE_ORPHANS removes them; say one of the two"
+                "COMPOSE_IGNORE_ORPHANS cannot be combined with --prune or \
+                 COMPOSE_REMOVE_ORPHANS; set only one of them"
             ),
             (true, false) => Ok(Others::Removed),
             (false, true) => Ok(Others::Ignored),
@@ -147,12 +147,13 @@ impl Deploy {
     }
 }
 
-/// What becomes of services of the stack that the file does not have and that may have come from another.
+/// How to handle orphans: services in the stack that are not in the file and may come from another
+/// file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Others {
     Removed,
     Ignored,
-    /// The user says, if somebody is there.
+    /// Prompt if stdin is a terminal; otherwise warn.
     Asked,
 }
 
@@ -197,13 +198,13 @@ pub(super) async fn run(
     let deployed = awaited_services(&stack, &deployed);
     let timeout = (!args.timeout.is_zero()).then_some(args.timeout);
     let patience = Patience { timeout, monitor: args.monitor, quiet: args.quiet };
-    // An update that is paused has not brought what the file says, whenever it was begun.
+    // A paused update fails the deploy even if it started earlier, because the service does not
+    // match the file.
     let awaited = |service| AwaitedService { paused: false, ..awaited(service, since) };
     follow(client, deployed.map(awaited).collect(), patience).await
 }
 
-/// Removes services that the file does not have and that may have come from another, if somebody is there
-/// who says so.
+/// Prompts to remove orphaned services, or only warns if stdin is not a terminal.
 async fn clear(client: &mut Client, left: &[String]) -> anyhow::Result<()> {
     if left.is_empty() {
         return Ok(());
@@ -211,11 +212,12 @@ async fn clear(client: &mut Client, left: &[String]) -> anyhow::Result<()> {
     let names = left.join(", ");
     if !std::io::stdin().is_terminal() {
         output::note(format!(
-            "warning: {names}: of this stack, and not in the file; --prune removes what the file does not have"
+            "warning: services in this stack but not in the compose file: {names}; use --prune \
+             to remove them"
         ));
         return Ok(());
     }
-    output::note(format!("Not in the file, but of this stack: {names}."));
+    output::note(format!("Services in this stack but not in the compose file: {names}."));
     if confirm("them")? {
         for service in left {
             let request = RemoveServiceRequest { service: service.clone() };
@@ -234,7 +236,7 @@ mod tests {
 
     use super::{Loaded, read_files};
 
-    /// What becomes of a config whose file is `path`.
+    /// Loads a stack with one config that is read from `path`.
     fn config(folder: &std::path::Path, path: &str) -> Result<StackSpec, String> {
         let service = "services: {web: {image: nginx, configs: [data]}}";
         let text = format!("{service}\nconfigs:\n  data: {{file: {path}}}\n");
@@ -244,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_no_data_is_refused_with_its_place() {
+    fn unusable_config_file_is_reported_with_location() {
         let dir = tempfile::tempdir().unwrap();
         let folder = dir.path();
         fs::write(folder.join("some"), "a\n").unwrap();
@@ -257,7 +259,7 @@ mod tests {
         assert_eq!(some.payloads[0].data, b"a\n");
         assert_eq!(most.payloads[0].data.len(), 1_024_000);
         for (error, rule) in
-            wrong.iter().zip(["can't read", "is a folder", "is too large", "is empty"])
+            wrong.iter().zip(["cannot read", "is a directory", "is too large", "is empty"])
         {
             assert!(error.contains("app.yml:3:16: configs.data.file: "), "{error}");
             assert!(error.contains(rule), "{error}");

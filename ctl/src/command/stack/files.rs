@@ -1,5 +1,5 @@
-//! Which compose files there are, and what they are read with: `.env`, profiles, the folder. As
-//! Compose finds them, by the same options and variables.
+//! Locates compose files, env files, profiles and the project directory, using the same options and
+//! variables as Docker Compose.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -16,12 +16,13 @@ use super::writable_dirs::project;
 use crate::host::untrusted_path::{Foreign, read_text};
 use crate::ui::output;
 
-/// Looked for, in this order, in this folder and those above it (compose specification, "Compose
-/// file").
+/// Default file names, tried in order in the working directory and its ancestors (Compose
+/// Specification, "Compose file").
 const USUAL: [&str; 4] =
     ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 
-/// The first of them that is there goes over the usual file (compose specification, "Merge").
+/// Override file names. The first that exists is merged over the default file (Compose
+/// Specification, "Merge").
 const OVERRIDES: [&str; 4] = [
     "compose.override.yml",
     "compose.override.yaml",
@@ -31,26 +32,27 @@ const OVERRIDES: [&str; 4] = [
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Files {
-    /// A compose file, or - for standard input; several go over each other [default: COMPOSE_FILE,
-    /// else compose.yaml and compose.override.yaml here or in a folder above]
+    /// Compose file, or - for STDIN; repeat to merge files [default: COMPOSE_FILE, or compose.yaml
+    /// and compose.override.yaml in the current or a parent directory]
     #[arg(short, long, short_alias = 'c', visible_alias = "compose-file", value_name = "FILE")]
     file: Vec<PathBuf>,
 
-    /// Where relative paths are from, and where .env is [default: the folder of the first file]
-    #[arg(long, value_name = "FOLDER")]
+    /// Base directory for relative paths and .env [default: the directory of the first compose
+    /// file]
+    #[arg(long, value_name = "DIR")]
     project_directory: Option<PathBuf>,
 
-    /// A file with variables, instead of .env [default: COMPOSE_ENV_FILES]
+    /// Environment file to use instead of .env [default: COMPOSE_ENV_FILES]
     #[arg(long, value_name = "FILE")]
     env_file: Vec<PathBuf>,
 
-    /// Take services with this profile along; * for all [default: COMPOSE_PROFILES]
+    /// Profile to enable, or * for all [default: COMPOSE_PROFILES]
     #[arg(long)]
     profile: Vec<String>,
 }
 
 impl Files {
-    /// Whether nobody has named a file.
+    /// Returns whether `-f` was omitted.
     pub(crate) fn is_usual(&self) -> bool {
         self.file.is_empty()
     }
@@ -62,19 +64,20 @@ pub(crate) struct Loaded {
     pub(super) stack: Stack,
 }
 
-/// Files that were read, with their surroundings.
+/// Compose file contents, with their environment, profiles and project directory.
 pub(crate) struct Opened {
     pub(crate) sources: Vec<SourceFile>,
     folder: String,
     default_name: String,
     environment: Variables,
     profiles: Vec<String>,
-    /// What was said of the env files.
+    /// Env file warnings that have already been printed.
     told: Vec<Diagnostic>,
 }
 
 impl Opened {
-    /// Shows warnings of the files. An env file that a service names too may have given some before.
+    /// Prints warnings, skipping those already printed for an env file that a service also
+    /// references.
     pub(super) fn warn(&self, warnings: &[Diagnostic]) {
         warnings.iter().filter(|warning| !self.told.contains(warning)).for_each(warn);
     }
@@ -100,8 +103,9 @@ impl Opened {
         move |path| asked_for(path, &foreign)
     }
 
-    /// Which files they are, whatever they are called here, among those of all hosts, and with which profiles:
-    /// a service of another profile is not missing in them. Empty: standard input, which is no place.
+    /// Identifies the deploy source by hostname, canonical file paths and profiles. Profiles are
+    /// included so that services of other profiles do not count as deleted. Returns an empty string
+    /// for stdin.
     pub(crate) fn source(&self) -> anyhow::Result<String> {
         if self.sources.iter().any(|file| file.path == "-") {
             return Ok(String::new());
@@ -116,14 +120,14 @@ impl Opened {
         Ok(source)
     }
 
-    /// The value that a variable has outside the files.
+    /// Returns a variable from the interpolation environment.
     pub(crate) fn variable(&self, name: &str) -> Option<&str> {
         self.environment.get(name).map(String::as_str)
     }
 }
 
 impl Files {
-    /// What the cluster is asked for by them. Warnings go to standard error.
+    /// Loads the files as a deployable stack. Warnings go to stderr.
     pub(super) fn stack(&self, name: Option<&str>) -> anyhow::Result<Loaded> {
         let opened = self.open()?;
         let mut stack = shoal_deploy::load(&opened, name)?;
@@ -135,8 +139,8 @@ impl Files {
     pub(crate) fn open(&self) -> anyhow::Result<Opened> {
         let is_fetched = |file: &&PathBuf| is_elsewhere(&file.to_string_lossy()) && !file.exists();
         if let Some(file) = self.file.iter().find(is_fetched) {
-            let rule = "is elsewhere, and only files of this machine are read";
-            bail!("{} {rule}; fetch it, and name the copy", file.display());
+            let rule = "is a remote file, which is not supported";
+            bail!("{} {rule}; download it and pass its path with -f", file.display());
         }
         let here = Here::find()?;
         let own = variables::own(&here.folder);
@@ -173,7 +177,8 @@ impl Files {
         };
         let files: Vec<PathBuf> = sources.iter().map(|file| PathBuf::from(&file.path)).collect();
         let folder = self.folder_of(&here, &files)?;
-        // The file may be in another folder, whose .env says what is left to say.
+        // If the compose file is in another directory, that directory's `.env` supplies the
+        // remaining variables.
         if folder != asked && env_files.is_empty() {
             let mut read = |path: &Path| text(open_discovered(path)?);
             environment = variables::below(environment, &[], &folder, &mut read, &mut told)?;
@@ -196,7 +201,7 @@ impl Files {
         })
     }
 
-    /// That of the project, absolute.
+    /// Returns the absolute project directory.
     fn folder_of(&self, here: &Here, files: &[PathBuf]) -> anyhow::Result<PathBuf> {
         let first = files.iter().find(|path| path.as_path() != Path::new("-"));
         let folder = match &self.project_directory {
@@ -205,7 +210,7 @@ impl Files {
         };
         let found = here.absolute(folder);
         std::fs::metadata(&found)
-            .with_context(|| format!("can't find the folder {}", folder.display()))?;
+            .with_context(|| format!("cannot find directory {}", folder.display()))?;
         Ok(found)
     }
 }
@@ -215,7 +220,7 @@ fn open_discovered(path: &Path) -> io::Result<File> {
     project(path).unnamed_file(path)
 }
 
-/// The compose files that variables name.
+/// Returns the files listed in `COMPOSE_FILE`, if it is set.
 fn named(environment: &Variables) -> Option<Vec<PathBuf>> {
     let said = |name: &str| environment.get(name).filter(|text| !text.is_empty());
     let separator = said("COMPOSE_PATH_SEPARATOR").map_or(":", String::as_str);
@@ -223,7 +228,7 @@ fn named(environment: &Variables) -> Option<Vec<PathBuf>> {
     Some(files.map(PathBuf::from).collect())
 }
 
-/// What is taken when no option names a file.
+/// Finds the compose files to use when `-f` is omitted.
 fn found(here: &Path, environment: &Variables) -> anyhow::Result<Vec<PathBuf>> {
     if let Some(files) = named(environment) {
         return Ok(files);
@@ -234,16 +239,16 @@ fn found(here: &Path, environment: &Variables) -> anyhow::Result<Vec<PathBuf>> {
         let files = [Some(file), first(folder, &OVERRIDES)];
         return Ok(files.into_iter().flatten().map(short).collect());
     }
-    bail!("no compose file here or above; name one with -f FILE")
+    bail!("no compose file found in this directory or its parents; specify one with -f FILE")
 }
 
-/// The first of them that is there.
+/// Returns the first of `names` that exists, and warns about any others.
 fn first(folder: &Path, names: &[&str]) -> Option<PathBuf> {
     let mut there = names.iter().map(|name| folder.join(name)).filter(|path| path.exists());
     let first = there.next()?;
     for other in there {
         let (first, other) = (first.display(), other.display());
-        output::note(format!("warning: {first} is taken, and {other} is not"));
+        output::note(format!("warning: using {first} and ignoring {other}"));
     }
     Some(first)
 }
@@ -258,22 +263,23 @@ fn sources(
 fn source(path: &Path, open: impl Fn(&Path) -> io::Result<File>) -> anyhow::Result<SourceFile> {
     let text = match path == Path::new("-") {
         true => {
-            read_text(io::stdin().lock()).and_then(decoded).context("can't read standard input")?
+            read_text(io::stdin().lock()).and_then(decoded).context("cannot read standard input")?
         }
         false => open(path)
             .and_then(text)
-            .with_context(|| format!("can't read the compose file {}", path.display()))?,
+            .with_context(|| format!("cannot read the compose file {}", path.display()))?,
     };
     Ok(SourceFile::new(path.display().to_string(), text))
 }
 
-/// One that compose files ask for. Nobody has named the `.env` beside an included one.
+/// Reads a file referenced by a compose file. An included project's `.env` is implicit, so stricter
+/// checks apply.
 fn asked_for(path: &str, foreign: &Foreign) -> io::Result<String> {
     let path = Path::new(path);
     text(if path.ends_with(".env") { foreign.unnamed_file(path) } else { foreign.file(path) }?)
 }
 
-/// All of a file that is a text.
+/// Reads and decodes a text file.
 pub(super) fn text(file: File) -> io::Result<String> {
     if file.metadata()?.is_dir() {
         return Err(ErrorKind::IsADirectory.into());
@@ -281,7 +287,8 @@ pub(super) fn text(file: File) -> io::Result<String> {
     decoded(read_text(file)?)
 }
 
-/// UTF-8, or UTF-16 as PowerShell's `>` writes it, which a byte order mark begins (RFC 2781, section 3.2).
+/// Decodes UTF-8, or UTF-16 with a byte order mark (RFC 2781, section 3.2) as written by
+/// PowerShell's `>`.
 fn decoded(bytes: Vec<u8>) -> io::Result<String> {
     let read: Option<fn([u8; 2]) -> u16> = match bytes.as_slice() {
         [0xff, 0xfe, ..] => Some(u16::from_le_bytes),
@@ -291,16 +298,16 @@ fn decoded(bytes: Vec<u8>) -> io::Result<String> {
     if let Some(read) = read {
         let units = bytes.chunks(2).skip(1).map(|unit| match unit {
             [first, second] => read([*first, *second]),
-            // Half a letter is none.
+            // Map a trailing odd byte to a lone surrogate so that decoding fails.
             _ => 0xd800,
         });
         let text: Result<String, _> = char::decode_utf16(units).collect();
-        return text.map_err(|_| io::Error::new(ErrorKind::InvalidData, "it is no UTF-16 text"));
+        return text.map_err(|_| io::Error::new(ErrorKind::InvalidData, "the file is not valid UTF-16"));
     }
     String::from_utf8(bytes).map_err(|error| {
         let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
         let line = valid.iter().filter(|byte| **byte == b'\n').count() + 1;
-        io::Error::new(ErrorKind::InvalidData, format!("line {line} is no UTF-8 text"))
+        io::Error::new(ErrorKind::InvalidData, format!("line {line} is not valid UTF-8"))
     })
 }
 
@@ -333,7 +340,7 @@ mod tests {
     use super::{Files, Opened, Variables, decoded};
 
     #[test]
-    fn texts_of_powershell_are_read() {
+    fn decodes_utf16_from_powershell() {
         let text = "services: {ü: {image: 😀}}\r\n";
         let units = || std::iter::once(0xfeff).chain(text.encode_utf16());
         let little: Vec<u8> = units().flat_map(u16::to_le_bytes).collect();
@@ -346,18 +353,18 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_compose_would_fetch_is_refused_with_the_reason() {
+    fn rejects_remote_compose_file() {
         for name in ["oci://example.com/app", "git@example.com:app.git"] {
             let file = vec![name.into()];
             let files =
                 Files { file, project_directory: None, env_file: Vec::new(), profile: Vec::new() };
             let error = files.open().err().unwrap().to_string();
-            assert!(error.starts_with(name) && error.contains("only files of this"), "{error}");
+            assert!(error.starts_with(name) && error.contains("is a remote file"), "{error}");
         }
     }
 
     #[test]
-    fn other_files_and_other_profiles_are_another_source() {
+    fn source_depends_on_files_and_profiles() {
         let folder = tempfile::tempdir().unwrap();
         let source = |file: &str, profiles: &[&str]| {
             let opened = Opened {

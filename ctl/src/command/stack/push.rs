@@ -1,4 +1,4 @@
-//! `ctl stack push`.
+//! Implements `ctl stack push`.
 
 use std::process::ExitCode;
 
@@ -12,25 +12,25 @@ use crate::client::Client;
 use crate::command::image::push::push;
 use crate::ui::output;
 
-/// Send the images that services are built to to their registries.
+/// Push built service images to their registries.
 ///
-/// No node needs that to run them: nodes have them from each other.
+/// Pushing is not required for deployment, because nodes fetch images from each other.
 #[derive(Debug, Args)]
 pub(crate) struct Push {
     #[command(flatten)]
     files: Files,
-    /// Name of the stack [default: as for deploy]
+    /// Stack name [default: same as for deploy]
     #[arg(short, long, value_name = "NAME")]
     project_name: Option<String>,
-    /// Those of these services, and what they are made of [default: all]
+    /// Services to push, along with their base images [default: all]
     services: Vec<String>,
-    /// Also those of the services that they depend on
+    /// Also push the images of the services' dependencies
     #[arg(long)]
     include_deps: bool,
-    /// Go on when one can't be sent
+    /// Continue if an image cannot be pushed
     #[arg(long)]
     ignore_push_failures: bool,
-    /// Print nothing but what is wrong
+    /// Print only errors
     #[arg(short, long)]
     quiet: bool,
 }
@@ -48,7 +48,7 @@ impl Push {
     }
 }
 
-/// Sends each image once.
+/// Pushes each distinct tag of `builds` once.
 pub(super) async fn send(
     client: &mut Client,
     builds: &[&ServiceBuild],
@@ -63,9 +63,9 @@ pub(super) async fn send(
             }
             sent.push(tag);
             if has_no_place(tag) {
-                let hint = "image: registry.lan:5000/team/app would";
+                let hint = "use a name such as image: registry.lan:5000/team/app";
                 output::note(format!(
-                    "{}: {tag} names no registry, and is not sent; {hint}",
+                    "{}: skipping {tag} because it names no registry; {hint}",
                     build.name
                 ));
                 continue;
@@ -80,7 +80,7 @@ pub(super) async fn send(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Names without a host and a team are Docker's own images.
+/// Returns whether `tag` has no registry or namespace, and so refers to Docker's official images.
 fn has_no_place(tag: &str) -> bool {
     matches!(split_registry(tag), (DOCKER_HUB, rest) if !rest.contains('/'))
 }

@@ -1,5 +1,5 @@
-//! The variables that compose files are read with: the caller's, and below them those of env files. Compose's own
-//! ones, `COMPOSE_…`, are found in the same places.
+//! Builds the environment for compose files: the process environment over the env files.
+//! `COMPOSE_*` settings come from the same sources.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -10,12 +10,13 @@ use shoal_compose::{Diagnostic, dotenv};
 
 pub(super) type Variables = BTreeMap<String, String>;
 
-/// Reads an env file, or says why that is not taken.
+/// Callback that reads an env file, or returns an error if it is rejected.
 pub(super) type Read<'a> = &'a mut dyn FnMut(&Path) -> io::Result<String>;
 
 const NO_ENV_FILE: &str = "COMPOSE_DISABLE_ENV_FILE";
 
-/// Those of the caller. Who starts programs without a shell may have no `PWD`, which many files name.
+/// Returns the process environment, adding `PWD` if it is unset. Many compose files use it, but
+/// only shells set it.
 pub(super) fn own(here: &Path) -> Variables {
     let all = std::env::vars_os();
     let texts =
@@ -27,14 +28,14 @@ pub(super) fn own(here: &Path) -> Variables {
     own
 }
 
-/// Env files that are read when no option names any.
+/// Returns the env files listed in `COMPOSE_ENV_FILES`.
 pub(super) fn named_files(own: &Variables) -> Vec<PathBuf> {
     let named = own.get("COMPOSE_ENV_FILES").into_iter().flat_map(|files| files.split(','));
     named.map(str::trim).filter(|file| !file.is_empty()).map(PathBuf::from).collect()
 }
 
-/// Those that are known, and below them those of the files; without any, of the folder's `.env`. What the user should
-/// know of them is added to `told`.
+/// Adds the variables from `files`, or from the directory's `.env` if there are none, without
+/// overriding `known`. Appends warnings to `told`.
 pub(super) fn below(
     known: Variables,
     files: &[PathBuf],
@@ -50,20 +51,20 @@ pub(super) fn below(
     let files = if is_usual { usual.as_slice() } else { files };
     let mut read = Variables::new();
     for path in files {
-        // Shells leave a ~ behind a = or a comma alone.
+        // Shells do not expand `~` after `=` or a comma.
         let home = path.strip_prefix("~").ok().zip(known.get("HOME"));
         let path = home.map_or_else(|| path.clone(), |(rest, home)| Path::new(home).join(rest));
         let shown = path.to_string_lossy();
         let text = match text_of(&path) {
             Ok(text) => text,
-            // A folder of that name is none: Python's virtual environments are often called so.
+            // Skip a `.env` directory, which is often a Python virtual environment.
             Err(error)
                 if is_usual
                     && matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory) =>
             {
                 continue;
             }
-            Err(error) => return Err(error).with_context(|| format!("can't read {shown}")),
+            Err(error) => return Err(error).with_context(|| format!("cannot read {shown}")),
         };
         let outside = |name: &str| known.get(name).cloned();
         let unset =
@@ -74,13 +75,13 @@ pub(super) fn below(
     Ok(read)
 }
 
-/// Whether one of Compose's switches is on; it is off where nothing is said.
+/// Parses a boolean `COMPOSE_*` variable. Unset or empty means false.
 pub(super) fn is_on(name: &str, value: Option<&str>) -> anyhow::Result<bool> {
     let value = value.unwrap_or_default().trim();
     match value.to_ascii_lowercase().as_str() {
         "1" | "t" | "true" | "y" => Ok(true),
         "" | "0" | "f" | "false" | "n" => Ok(false),
-        _ => bail!("{name} is {value:?}; want true or false"),
+        _ => bail!("invalid {name} value {value:?}: expected true or false"),
     }
 }
 
@@ -93,7 +94,7 @@ mod tests {
     use super::{Variables, below, is_on};
 
     #[test]
-    fn an_env_file_may_be_missing_but_not_unreadable() {
+    fn default_env_file_may_be_missing_but_not_unreadable() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join(".env");
         let own = Variables::from([("OWN".to_owned(), "own".to_owned())]);
@@ -123,13 +124,13 @@ mod tests {
     }
 
     #[test]
-    fn switches_are_on_or_off_and_nothing_else() {
+    fn parses_boolean_variables_strictly() {
         for (value, expected) in
             [("1", true), (" True ", true), ("y", true), ("", false), ("0", false)]
         {
             assert_eq!(is_on("SWITCH", Some(value)).unwrap(), expected, "{value:?}");
         }
         let error = is_on("SWITCH", Some("yes")).unwrap_err().to_string();
-        assert_eq!(error, "SWITCH is \"yes\"; want true or false");
+        assert_eq!(error, "invalid SWITCH value \"yes\": expected true or false");
     }
 }

@@ -1,4 +1,4 @@
-//! The volumes that a stack has made: `ctl stack rm -v`.
+//! Finds and removes a stack's volumes for `ctl stack rm -v`.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -16,24 +16,25 @@ use crate::stream_resume::RETRY;
 use crate::ui::batch::Outcome;
 use crate::ui::output;
 
-/// For the node to hear that the stack's tasks are gone.
+/// How long to retry while the node still considers a volume in use by the removed tasks.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What the managers put on all that a stack makes.
+/// Label that the managers set on everything a stack creates.
 const STACK: &str = "com.docker.stack.namespace";
 
-/// Those of one stack.
+/// The volumes that belong to one stack.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Volumes {
     stack: String,
-    /// Where those of tasks have a placeholder, a pattern for all of them.
+    /// Volume name patterns, with template placeholders replaced by `*`.
     names: Vec<String>,
-    /// Those that it has from elsewhere, though it may have made them once, and those of other stacks.
+    /// Patterns to keep: external volumes, even if this stack once created them, and volumes of
+    /// other stacks.
     external: Vec<String>,
 }
 
 impl Volumes {
-    /// Those of a stack that is still there.
+    /// Collects the volumes of `stack`. Call it before removing the stack.
     pub(super) async fn of(client: &mut Client, stack: &str) -> Result<Self, Status> {
         let stacks = client.control.list_stacks(ListStacksRequest {}).await?.into_inner().stacks;
         let stacks = stacks.into_iter().filter_map(|summary| summary.stack);
@@ -42,13 +43,14 @@ impl Volumes {
         Ok(own.first().map(|spec| Self::made_by(spec, &others)).unwrap_or_default())
     }
 
-    /// Not those that were there before, nor those that another stack names too: the label is that of the last to mount one.
+    /// Selects the stack's non-external volumes that no other stack declares. The label alone is
+    /// not enough, because it names the last stack that mounted the volume.
     fn made_by(spec: &StackSpec, others: &[StackSpec]) -> Self {
         let names = |external: bool| {
             let those = spec.volumes.iter().filter(|volume| volume.external == external);
             those.map(|volume| pattern(&volume.name)).collect::<Vec<_>>()
         };
-        // Patterns of two stacks mostly meet where their names do not.
+        // Use other stacks' names literally, because their patterns would match too much.
         let shared =
             others.iter().flat_map(|other| &other.volumes).map(|volume| volume.name.clone());
         let external = names(true).into_iter().chain(shared).collect();
@@ -60,20 +62,20 @@ impl Volumes {
         self.names.iter().any(fits) && !self.external.iter().any(fits)
     }
 
-    /// A name may be anybody's: the label says whose it is.
+    /// Returns whether `volume` belongs to the stack, by both name and label.
     fn have(&self, volume: &Volume) -> bool {
         self.may_have(&volume.name) && volume.labels.get(STACK) == Some(&self.stack)
     }
 
-    /// The names of those on one node.
+    /// Lists the stack's volumes on the client's node.
     async fn at(&self, client: &mut Client) -> Result<Vec<String>, Status> {
         let all = client.volumes.list_volumes(ListVolumesRequest { sizes: false }).await?;
         let own = all.into_inner().volumes.into_iter().filter(|volume| self.have(volume));
         Ok(own.map(|volume| volume.name).collect())
     }
 
-    /// Removes them from all nodes, once nothing uses them any more. Those of a node that is out of reach stay, which is
-    /// told, and a failure.
+    /// Removes the volumes from all nodes once they are unused. Volumes on unreachable nodes are
+    /// reported and cause a failure exit code.
     pub(super) async fn remove(&self, client: &mut Client) -> anyhow::Result<ExitCode> {
         if self.names.is_empty() {
             return Ok(ExitCode::SUCCESS);
@@ -99,7 +101,8 @@ impl Volumes {
                     false => format!("$(ctl volume ls -q -f label={STACK}={})", self.stack),
                 };
                 output::note(format!(
-                    "error: still on {at}, which is out of reach; there, later: ctl volume rm {names}"
+                    "error: cannot remove volumes from unreachable node {at}; run this there \
+                     later: ctl volume rm {names}"
                 ));
                 outcome.code = ExitCode::FAILURE;
                 continue;
@@ -132,7 +135,7 @@ async fn remove(client: &mut Client, name: &str) -> Result<(), Status> {
     }
 }
 
-/// `data-{{.Task.Slot}}` is `data-*`.
+/// Converts a templated name to a glob: `data-{{.Task.Slot}}` becomes `data-*`.
 fn pattern(name: &str) -> String {
     let mut parts = name.split("{{");
     let first = parts.next().unwrap_or_default().to_owned();
@@ -148,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn volumes_of_others_stay_and_those_of_all_tasks_go() {
+    fn selects_only_volumes_owned_by_stack() {
         let volume = |name: &str, external| StackVolume {
             name: name.to_owned(),
             external,

@@ -1,5 +1,5 @@
-//! The folder that the caller is in, by the name that he has for it, as a shell and Compose see it: behind a link to
-//! the latest release, each release is the same stack.
+//! The logical working directory (`$PWD`), as shells and Docker Compose see it. Behind a symlink
+//! such as `current`, every release therefore gets the same stack name.
 
 use std::io;
 use std::path::{Component, Path, PathBuf};
@@ -18,7 +18,7 @@ impl Here {
         Ok(Self { is_link: folder != real, folder })
     }
 
-    /// A path from here, with no link followed.
+    /// Resolves `path` lexically against the working directory, without following symlinks.
     pub(super) fn absolute(&self, path: &Path) -> PathBuf {
         let mut absolute = PathBuf::new();
         for part in self.folder.join(path).components() {
@@ -30,8 +30,8 @@ impl Here {
         absolute
     }
 
-    /// The files that are meant, by paths that the kernel finds: it goes up from where a link leads to, and not from
-    /// the link.
+    /// Resolves `..` in `files` against the logical working directory. The kernel would resolve it
+    /// against the symlink's target.
     pub(super) fn meant(&self, files: &[PathBuf]) -> Vec<PathBuf> {
         let goes_up = |file: &Path| file.components().any(|part| part == Component::ParentDir);
         let meant = |file: &PathBuf| match self.is_link && goes_up(file) {

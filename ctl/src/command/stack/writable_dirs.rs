@@ -1,5 +1,6 @@
-//! The folders that a project's services write to, as its files tell. This host's agent knows more of them, but not those that
-//! containers of other nodes have had by a server's file system.
+//! The directories that a project's services mount writable, according to its compose files. This
+//! complements the local agent's list, which misses directories that containers on other nodes
+//! reach over a network filesystem.
 
 use std::path::Path;
 
@@ -9,10 +10,10 @@ use shoal_files::shared_dirs::{is_hosts_own, is_within};
 use super::working_dir::Here;
 use crate::host::untrusted_path::{Foreign, How};
 
-/// Those folders.
+/// The directories that a project's services can write to.
 #[derive(Debug, Default)]
 pub(super) struct Written {
-    /// Each with a service that does.
+    /// `(path, service name)` of each writable directory.
     folders: Vec<(String, String)>,
     project: Foreign,
 }
@@ -22,7 +23,7 @@ impl Written {
         Self::among(stack.written_paths(), stack.first_file())
     }
 
-    /// Of the paths that services mount to write to, each with the service's name.
+    /// Builds the set from the `(path, service name)` pairs of writable mounts.
     pub(super) fn among(named: Vec<(String, String)>, compose_file: &str) -> Self {
         let mut folders = Vec::new();
         for (path, service) in named {
@@ -35,14 +36,14 @@ impl Written {
         Self { folders, project: project(Path::new(compose_file)) }
     }
 
-    /// With all others that are somebody else's.
+    /// Returns these directories together with the project's other untrusted directories.
     pub(super) fn foreign(&self) -> Foreign {
         self.project.and(self.folders.iter().map(|(path, _)| path))
     }
 
-    /// A service that writes to what is at the path, to a folder around it or to one in it.
+    /// Returns a service that can write to `path`, an ancestor or a descendant.
     pub(super) fn by(&self, path: &Path) -> Option<&str> {
-        // By its name where it is yet to be made.
+        // Also compare lexically, since the path may not exist yet.
         let is_in =
             |inner: &Path, outer: &Path| inner.starts_with(outer) || is_within(inner, outer);
         let mut folders = self.folders.iter().map(|(folder, service)| (Path::new(folder), service));
@@ -50,24 +51,25 @@ impl Written {
         found.map(|(_, service)| service.as_str())
     }
 
-    /// Whether a link on its way may be a container's.
+    /// Returns whether a container could have planted a symlink along `path`.
     pub(super) fn has(&self, path: &str) -> bool {
         self.foreign().find(Path::new(path), How::Follow).map_or(true, |found| found.is_foreign)
     }
 }
 
-/// For the files beside a compose file, which may be `-`.
+/// Returns the untrusted directories to use when reading files next to `compose_file`, which may be
+/// `-`.
 pub(super) fn project(compose_file: &Path) -> Foreign {
     let here = Here::find().ok().filter(|_| compose_file != Path::new("-"));
     Foreign::of_project(here.map(|here| here.absolute(compose_file)))
 }
 
-/// The path, and all that are there which its placeholders may stand for.
+/// Returns `path` and every existing path that its template placeholders could expand to.
 fn meant_by(path: &str) -> Vec<String> {
     let mut all = vec![path.to_owned()];
     let Some((before, rest)) = path.split_once("{{") else { return all };
     let (parent, start) = before.rsplit_once('/').unwrap_or((".", before));
-    // The name goes on to the next slash that is in no placeholder.
+    // The path component extends to the next slash outside a placeholder.
     let mut after = rest.split_once("}}").map_or("", |(_, after)| after);
     while let Some((_, inner)) = after.split_once("{{").filter(|(plain, _)| !plain.contains('/')) {
         after = inner.split_once("}}").map_or("", |(_, after)| after);
@@ -92,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_link_leads_out_of_a_volume_or_of_what_a_placeholder_stands_for() {
+    fn symlinks_cannot_escape_volumes_or_templated_dirs() {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name).display().to_string();
         std::fs::write(at("secret"), "").unwrap();
@@ -109,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_is_written_to_by_whatever_name() {
+    fn detects_writer_through_symlinked_paths() {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name);
         std::fs::create_dir_all(at("srv/data")).unwrap();

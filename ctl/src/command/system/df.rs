@@ -1,4 +1,4 @@
-//! `ctl system df`. Layers that several images have are on the disk once, and count once.
+//! Implements `ctl system df`. Layers shared by several images are counted once.
 
 use std::process::ExitCode;
 
@@ -15,16 +15,16 @@ use crate::command::image;
 use crate::ui::listing::{Format, Row, Table};
 use crate::ui::output;
 
-/// How it is shown.
+/// Options for `ctl system df`.
 #[derive(Debug, Args)]
 pub(crate) struct Df {
-    /// Each image, with what it shares with others and what it has alone, each container and each volume
+    /// Show detailed usage per image, container and volume
     #[arg(short, long)]
     verbose: bool,
-    /// table, json, or a template: '{{.Type}} {{.Size}}'
+    /// Output format: table, json, or a template such as '{{.Type}} {{.Size}}'
     #[arg(long, default_value = "table", value_parser = Format::parse, conflicts_with = "verbose")]
     format: Format,
-    /// On each node of the cluster
+    /// Show usage for every node
     #[arg(long)]
     all_nodes: bool,
 }
@@ -77,7 +77,7 @@ fn sums(usage: &DiskUsageResponse) -> [Row; 4] {
     ]
 }
 
-/// In Docker's four lists.
+/// Prints the four verbose tables, as Docker does.
 fn print_all(usage: &DiskUsageResponse) -> anyhow::Result<()> {
     output::line("Images space usage:")?;
     let head =

@@ -1,4 +1,4 @@
-//! A listing that is shown again whenever something has changed.
+//! Implements `--watch`, which redraws a task listing on every change.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use crate::client::Client;
 use crate::stream_resume::{ask_again, is_over};
 use crate::ui::output;
 
-/// Shown at the most once in this time.
+/// Minimum interval between redraws.
 const PACE: Duration = Duration::from_millis(200);
 
-/// Shows it until interrupted, which is how it ends.
+/// Keeps the listing up to date until Ctrl-C, which counts as success.
 pub(super) async fn run(
     client: &mut Client,
     requests: &[ListTasksRequest],
@@ -55,14 +55,14 @@ async fn show(
     }
 }
 
-/// What happens to the tasks of all requests.
+/// The merged watch streams of all requests.
 struct Changes {
     streams: StreamMap<usize, Streaming<WatchEvent>>,
     wanted: usize,
 }
 
 impl Changes {
-    /// Begins behind what there is already.
+    /// Opens the watch streams and skips their initial snapshots.
     async fn open(client: &mut Client, requests: &[ListTasksRequest]) -> anyhow::Result<Self> {
         let mut streams = StreamMap::new();
         for (index, request) in requests.iter().enumerate() {
@@ -83,7 +83,8 @@ impl Changes {
         Ok(Self { streams, wanted: requests.len() })
     }
 
-    /// Waits for the next. False: there may be more than it tells, as a stream has ended.
+    /// Waits for the next change. Returns `false` if a stream has closed, so that changes may be
+    /// missed.
     async fn next(&mut self) -> Result<bool, Status> {
         match self.streams.next().await {
             Some((_, Ok(_))) => Ok(self.streams.len() == self.wanted),
@@ -92,7 +93,7 @@ impl Changes {
         }
     }
 
-    /// Lets pass what happens until then.
+    /// Discards changes until the deadline. Returns `false` if a stream has closed.
     async fn pass(&mut self, until: Instant) -> Result<bool, Status> {
         loop {
             tokio::select! {

@@ -1,5 +1,5 @@
-//! Docker's settings (docs.docker.com, "docker login"): logins are among them, or who keeps them. What else is
-//! there stays.
+//! Reads and updates Docker's `config.json` (Docker docs, "docker login"), which holds credentials
+//! or names their helper. Unknown keys are preserved.
 
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions, Permissions};
@@ -20,17 +20,18 @@ use shoal_proto::v1::RegistryLogin;
 use super::server;
 use crate::host::untrusted_path::{Foreign, Found, How, read_text};
 
-/// Where they are, if somebody has said so.
+/// The directory set with `--config`, if any.
 pub(super) static FOLDER: OnceLock<PathBuf> = OnceLock::new();
 
-/// The settings as they were read, to be changed and saved.
+/// A loaded `config.json` that can be modified and saved.
 pub(super) struct File {
     path: PathBuf,
     content: Map<String, Value>,
 }
 
 impl File {
-    /// None where there is no place for them: no HOME. A file that is not there has nothing in it.
+    /// Loads the file, treating a missing file as empty. Returns `None` if no directory is
+    /// configured and `HOME` is unset.
     pub(super) fn open() -> anyhow::Result<Option<Self>> {
         let folder = || std::env::var_os("DOCKER_CONFIG").map(PathBuf::from);
         let folder = FOLDER.get().cloned().or_else(folder);
@@ -45,13 +46,13 @@ impl File {
         let content = match Foreign::default().file(&path).and_then(read_text) {
             Err(error) if error.kind() == ErrorKind::NotFound => Map::new(),
             Err(error) => {
-                return Err(error).with_context(|| format!("can't read {}", path.display()));
+                return Err(error).with_context(|| format!("cannot read {}", path.display()));
             }
             Ok(bytes) if bytes.iter().all(u8::is_ascii_whitespace) => Map::new(),
-            // What is wrong is said by line and column alone: there are secrets in it.
+            // Report only the position, because the file contains secrets.
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
                 let (line, column) = (error.line(), error.column());
-                anyhow::anyhow!("{}:{line}:{column}: it is not Docker's settings", path.display())
+                anyhow::anyhow!("{}:{line}:{column}: invalid Docker configuration file", path.display())
             })?,
         };
         Ok(Self { path, content })
@@ -61,7 +62,8 @@ impl File {
         &self.path
     }
 
-    /// The program that keeps the login at a registry: `docker-credential-` and this.
+    /// Returns the name of the registry's credential helper, without the `docker-credential-`
+    /// prefix.
     pub(super) fn helper(&self, registry: &str) -> Option<&str> {
         let own = self.content.get("credHelpers").and_then(Value::as_object);
         let own =
@@ -70,14 +72,15 @@ impl File {
         helper.and_then(Value::as_str).filter(|helper| !helper.is_empty())
     }
 
-    /// Where the user has logged in.
+    /// Returns the registries that have credentials or a helper.
     pub(super) fn registries(&self) -> BTreeSet<String> {
         let lists = ["auths", "credHelpers"].into_iter().filter_map(|name| self.content.get(name));
         let names = lists.filter_map(Value::as_object).flat_map(Map::keys);
         names.map(|name| image_name::registry(name).to_owned()).collect()
     }
 
-    /// Those of containers and builds (docs.docker.com, "Use a proxy server with the Docker CLI").
+    /// Returns the proxy variables for containers and builds (Docker docs, "Use a proxy server with
+    /// the Docker CLI").
     pub(super) fn proxies(&self) -> Vec<(String, String)> {
         const NAMES: [(&str, &str); 5] = [
             ("httpProxy", "HTTP_PROXY"),
@@ -91,13 +94,13 @@ impl File {
         NAMES.iter().filter_map(|(key, name)| Some(((*name).to_owned(), value(key)?))).collect()
     }
 
-    /// A setting that is a text, and not an empty one.
+    /// Returns a non-empty string setting.
     pub(super) fn text(&self, name: &str) -> Option<String> {
         let text = self.content.get(name)?.as_str()?;
         (!text.is_empty()).then(|| text.to_owned())
     }
 
-    /// A setting that is a list of texts.
+    /// Returns a string list setting.
     pub(super) fn texts(&self, name: &str) -> Vec<String> {
         let list = self.content.get(name).and_then(Value::as_array).into_iter().flatten();
         list.filter_map(Value::as_str).map(str::to_owned).collect()
@@ -120,7 +123,8 @@ impl File {
         (!login.username.is_empty() || !login.identity_token.is_empty()).then_some(login)
     }
 
-    /// `whole`: with its secrets, which else a program keeps.
+    /// Records a registry entry. It includes the credentials only if `whole` is set; otherwise a
+    /// helper stores them.
     pub(super) fn put(&mut self, login: &RegistryLogin, whole: bool) {
         self.remove(&login.registry);
         let pair = BASE64_STANDARD.encode(format!("{}:{}", login.username, login.password));
@@ -132,7 +136,7 @@ impl File {
         all[server(&login.registry)] = entry;
     }
 
-    /// False when there was nothing.
+    /// Removes a registry's entries and returns whether there were any.
     pub(super) fn remove(&mut self, registry: &str) -> bool {
         let Some(all) = self.content.get_mut("auths").and_then(Value::as_object_mut) else {
             return false;
@@ -142,15 +146,15 @@ impl File {
         all.len() != before
     }
 
-    /// Replaces the file, for nobody else to read.
+    /// Atomically replaces the file, with mode 0600.
     pub(super) fn save(&self) -> anyhow::Result<()> {
-        let failed = || format!("can't write {}", self.path.display());
+        let failed = || format!("cannot write {}", self.path.display());
         let place = self.place().with_context(failed)?;
         let path = place.place();
         let new = path.with_extension(format!("json.{}", std::process::id()));
         let write = || {
             let mut text = Vec::new();
-            // As Docker writes it.
+            // Indent with tabs, as Docker does.
             let formatter = PrettyFormatter::with_indent(b"\t");
             self.content.serialize(&mut Serializer::with_formatter(&mut text, formatter))?;
             let mut file =
@@ -161,13 +165,13 @@ impl File {
         };
         let written: std::io::Result<()> = write();
         if written.is_err() {
-            // Half of it is of no use.
+            // Remove the partial temporary file.
             let _ = fs::remove_file(&new);
         }
         written.with_context(failed)
     }
 
-    /// Where it is really kept: it may be a link. Its folder is made.
+    /// Resolves the file's path, which may be a symlink, and creates its directory if needed.
     fn place(&self) -> std::io::Result<Found> {
         let (foreign, (folder, _)) = (Foreign::default(), shoal_files::split(&self.path));
         if !foreign.find(folder, How::Follow).is_ok_and(|found| found.stat().is_some()) {
@@ -189,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn logins_are_read_as_docker_writes_them() {
+    fn reads_docker_credentials() {
         let file = file(
             r#"{"auths": {
                 "https://index.docker.io/v1/": {"auth": "YW5uOnNlOmNyZXQ="},
@@ -222,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn what_else_is_in_the_file_stays_and_nobody_else_reads_it() {
+    fn save_preserves_other_keys_and_restricts_mode() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("new/config.json");
         let open = || File::read(path.clone()).unwrap();
@@ -247,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_wrong_tells_nothing_of_what_is_in_it() {
+    fn parse_error_does_not_leak_contents() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("config.json");
         fs::write(&path, "{\"auths\": {\"a\": SECRET}}").unwrap();

@@ -1,4 +1,4 @@
-//! Programs that keep logins: `docker-credential-NAME` (github.com/docker/docker-credential-helpers).
+//! Runs `docker-credential-NAME` helpers (github.com/docker/docker-credential-helpers).
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -9,9 +9,9 @@ use shoal_proto::v1::RegistryLogin;
 
 use super::server;
 
-/// The user name that stands for an identity token.
+/// The username that marks the secret as an identity token.
 const TOKEN: &str = "<token>";
-/// What a helper answers that has no login; there is no other sign of it.
+/// A helper's output when it has no credentials. The protocol has no other way to signal this.
 const MISSING: &str = "credentials not found";
 
 pub(super) fn get(helper: &str, registry: &str) -> anyhow::Result<Option<RegistryLogin>> {
@@ -19,7 +19,7 @@ pub(super) fn get(helper: &str, registry: &str) -> anyhow::Result<Option<Registr
     let answer: Value = serde_json::from_str(&answer).unwrap_or_default();
     let (Some(username), Some(secret)) = (answer["Username"].as_str(), answer["Secret"].as_str())
     else {
-        bail!("docker-credential-{helper} answers with no login");
+        bail!("docker-credential-{helper} returned an invalid response");
     };
     let mut login = RegistryLogin { registry: registry.to_owned(), ..RegistryLogin::default() };
     match username {
@@ -42,10 +42,10 @@ pub(super) fn erase(helper: &str, registry: &str) -> anyhow::Result<()> {
     run(helper, "erase", server(registry)).map(drop)
 }
 
-/// Its answer; none when it has no such login.
+/// Runs a helper and returns its output, or `None` if it has no matching credentials.
 fn run(helper: &str, verb: &str, input: &str) -> anyhow::Result<Option<String>> {
     if helper.contains('/') {
-        bail!("{helper:?} names no program that keeps logins");
+        bail!("invalid credential helper name {helper:?}");
     }
     let program = format!("docker-credential-{helper}");
     let mut child = Command::new(&program)
@@ -53,16 +53,16 @@ fn run(helper: &str, verb: &str, input: &str) -> anyhow::Result<Option<String>> 
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
-        .with_context(|| format!("can't run {program}, which Docker's settings name"))?;
+        .with_context(|| format!("cannot run {program}, the credential helper set in Docker's config.json"))?;
     if let Some(mut stdin) = child.stdin.take() {
-        // One that does not read has ended, and says why.
+        // If the write fails, the helper has exited and its output explains why.
         let _ = stdin.write_all(input.as_bytes());
     }
-    let output = child.wait_with_output().with_context(|| format!("can't hear {program}"))?;
+    let output = child.wait_with_output().with_context(|| format!("cannot read the output of {program}"))?;
     let answer = String::from_utf8_lossy(&output.stdout).trim().to_owned();
     match output.status.success() {
         true => Ok(Some(answer)),
         false if answer.contains(MISSING) => Ok(None),
-        false => bail!("{program} {verb} fails: {answer}"),
+        false => bail!("{program} {verb} failed: {answer}"),
     }
 }

@@ -17,26 +17,26 @@ use rustix::io::Errno;
 use shoal_files::traced_path::is_planted;
 use shoal_files::{kind, regular_at};
 
-/// Links that are followed in one path (path_resolution(7)).
+/// Maximum number of symlinks followed per path (path_resolution(7)).
 const MOST_LINKS: usize = 40;
 
-/// A device, and an inode of it.
+/// A device and inode number.
 pub(super) type Identity = (u64, u64);
 
-/// Whose the folders are. Paths are absolute and without links.
+/// Trust policy for path resolution. All paths passed to it are canonical.
 pub(super) trait Rules {
-    /// Whether somebody else can write to it, and so to all in it.
+    /// Returns whether an untrusted party can write to the directory and everything in it.
     fn is_foreign(&self, folder: &Path, identity: Identity) -> bool;
 }
 
-/// What is done at the path's end, and with what is missing.
+/// How to treat a final symlink and missing components.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum How {
-    /// A link at the end is followed.
+    /// Follow a final symlink.
     Follow,
-    /// It is what is meant.
+    /// Return a final symlink itself.
     KeepLink,
-    /// All that is missing is made, as folders.
+    /// Create missing components as directories.
     MakeFolders,
 }
 
@@ -49,69 +49,72 @@ impl std::fmt::Display for LeadsOut {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
-            "a link leads out of a folder that a container or a build has had, {}, or to a part of it that was kept \
-             from them; if the link is yours, name what it leads to",
+            "a symlink escapes {} or points to a protected part of it, and a container or build \
+             may have written to that directory; if you created the symlink, specify its target \
+             directly",
             self.0.display()
         )
     }
 }
 
-/// Whether that is the error of a link which is not followed.
+/// Returns whether `error` reports a rejected symlink escape.
 pub(crate) fn leads_out(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|inner| inner.is::<LeadsOut>())
 }
 
-/// What a path means.
+/// A resolved path, pinned by open descriptors.
 #[derive(Debug)]
 pub(crate) struct Found {
-    /// That it is in, or is itself where the name is `.`.
+    /// The parent directory, or the target itself if `name` is `.`.
     folder: OwnedFd,
     pub(crate) name: OsString,
-    /// What has the name, without being opened; none: nothing has.
+    /// `O_PATH` descriptor and metadata of the target, or `None` if it does not exist.
     there: Option<(OwnedFd, Stat)>,
-    /// Its path without links, as it was.
+    /// Canonical path at the time of resolution.
     pub(crate) real: PathBuf,
-    /// It lies in a foreign folder.
+    /// Whether the target is inside an untrusted directory.
     pub(crate) is_foreign: bool,
-    /// It is a stranger's, in a folder that all can write to.
+    /// Whether the target belongs to another user and is in a world-writable directory.
     pub(crate) is_planted: bool,
-    /// It is what a process has open, as /dev/stdout is (proc_pid_fd(5)).
+    /// Whether the path names an open file descriptor, such as /dev/stdout (proc_pid_fd(5)).
     pub(crate) is_descriptor: bool,
 }
 
 impl Found {
-    /// None where nothing is there.
+    /// Returns the target's metadata, or `None` if it does not exist.
     pub(crate) fn stat(&self) -> Option<&Stat> {
         self.there.as_ref().map(|(_, found)| found)
     }
 
-    /// A path to what was found, whatever has its name by now. Good for as long as this is there.
+    /// Returns a `/proc/self/fd` path to the target. It survives renames and is valid while `self`
+    /// is alive.
     pub(crate) fn itself(&self) -> io::Result<PathBuf> {
         Ok(held(&self.there.as_ref().ok_or(Errno::NOENT)?.0))
     }
 
-    /// The same to its folder.
+    /// Returns a `/proc/self/fd` path to the parent directory.
     pub(crate) fn parent(&self) -> PathBuf {
         held(&self.folder)
     }
 
-    /// The same to its name, for calls that follow no link there.
+    /// Returns the entry's path under the pinned parent, for calls that do not follow a final
+    /// symlink.
     pub(crate) fn place(&self) -> PathBuf {
         self.parent().join(&self.name)
     }
 
-    /// See [`super::Foreign::file`].
+    /// Opens the target for reading. See [`super::Foreign::file`].
     pub(crate) fn read(&self) -> io::Result<File> {
         let is_folder = self.stat().is_some_and(|found| kind(found) == FileType::Directory);
         match self.is_foreign && !is_folder {
             true => regular_at(&self.itself()?)?
-                .ok_or_else(|| io::Error::other("it is no regular file")),
+                .ok_or_else(|| io::Error::other("not a regular file")),
             false => File::open(self.itself()?),
         }
     }
 }
 
-/// A folder on the way.
+/// An open ancestor directory.
 struct Level {
     folder: OwnedFd,
     found: Stat,
@@ -121,11 +124,12 @@ struct Level {
 
 struct Walk<'a> {
     rules: &'a dyn Rules,
-    /// From the root to where it is; never empty.
+    /// Directories from the root to the current one. Never empty.
     levels: Vec<Level>,
-    /// The level that it may not leave, since it has followed a link within.
+    /// Index of the untrusted level that resolution may not leave, set once a symlink inside it is
+    /// followed.
     floor: Option<usize>,
-    /// The names to come, the next one last.
+    /// Remaining components, in reverse order.
     rest: Vec<OsString>,
     links: usize,
 }
@@ -145,7 +149,7 @@ pub(super) fn walk(path: &Path, how: How, rules: &dyn Rules) -> io::Result<Found
             break found;
         }
     };
-    // With a slash behind it a name is a folder's.
+    // A trailing slash requires a directory.
     let is_file = found.stat().is_some_and(|found| kind(found) != FileType::Directory);
     if is_file && path.as_os_str().as_bytes().ends_with(b"/") {
         return Err(Errno::NOTDIR.into());
@@ -154,14 +158,14 @@ pub(super) fn walk(path: &Path, how: How, rules: &dyn Rules) -> io::Result<Found
 }
 
 impl Walk<'_> {
-    /// At a folder, with those around it as far as they can be seen.
+    /// Restarts at the given directory and opens all of its accessible ancestors.
     fn begin(&mut self, folder: OwnedFd) -> io::Result<()> {
         self.levels.clear();
         let mut next = Some(folder);
         while let Some(folder) = next {
             let real = fs::read_link(held(&folder));
             let real =
-                real.map_err(|error| io::Error::other(format!("/proc is needed: {error}")))?;
+                real.map_err(|error| io::Error::other(format!("/proc must be mounted: {error}")))?;
             let level = self.level(folder, real)?;
             if self
                 .levels
@@ -174,7 +178,8 @@ impl Walk<'_> {
             self.levels.push(level);
         }
         self.levels.reverse();
-        // Another root is a container's, and so may be who has closed a folder on the way up.
+        // If the top is not our root, it is a container's rootfs or a container may have blocked
+        // the ascent. Treat it as untrusted.
         self.levels[0].is_foreign |=
             identity(&self.levels[0].found) != identity(&rustix::fs::stat("/")?);
         Ok(())
@@ -216,7 +221,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Some at the end.
+    /// Resolves one component. Returns `Some` after the last one.
     fn step(&mut self, name: OsString, how: How) -> io::Result<Option<Found>> {
         let is_last = self.rest.is_empty();
         let opened = match hold(&self.here().folder, &name) {
@@ -258,7 +263,7 @@ impl Walk<'_> {
         if is_planted(found, &self.here().found) {
             return Err(planted(&self.here().real.join(name)));
         }
-        // The innermost: who writes to that need not have the one around it.
+        // Use the innermost untrusted directory, whose writer may have no access to the outer ones.
         self.floor = self.floor.max(self.levels.iter().rposition(|level| level.is_foreign));
         if self.floor.is_none() && fstatfs(link)?.f_type == PROC_SUPER_MAGIC {
             return self.jump(name);
@@ -279,7 +284,7 @@ impl Walk<'_> {
         Ok(None)
     }
 
-    /// The links of /proc do not say where they lead.
+    /// Follows a /proc magic link by opening it, since its text is not a usable path.
     fn jump(&mut self, name: OsString) -> io::Result<Option<Found>> {
         let opened =
             openat(&self.here().folder, &name, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
@@ -313,7 +318,7 @@ impl Walk<'_> {
     }
 }
 
-/// What has the name, a link too, without opening it.
+/// Opens `name` with `O_PATH`, without following a symlink.
 fn hold(folder: impl AsFd, name: &OsStr) -> Result<OwnedFd, Errno> {
     let open = |flags| {
         openat(
@@ -323,7 +328,7 @@ fn hold(folder: impl AsFd, name: &OsStr) -> Result<OwnedFd, Errno> {
             Mode::empty(),
         )
     };
-    // Only who asks for a folder has one mounted on demand (autofs).
+    // Try `O_DIRECTORY` first, which is needed to trigger autofs mounts.
     match open(OFlags::DIRECTORY) {
         Err(Errno::NOTDIR | Errno::LOOP) => open(OFlags::empty()),
         opened => opened,
@@ -338,9 +343,9 @@ fn identity(found: &Stat) -> Identity {
     (found.st_dev, found.st_ino)
 }
 
-/// The error of what [`Found::is_planted`].
+/// Creates the error for a path for which [`Found::is_planted`] is set.
 pub(crate) fn planted(path: &Path) -> io::Error {
-    let why = format!("{} is another user's, in a folder that all can write to", path.display());
+    let why = format!("refusing to use {}: it is owned by another user and is in a world-writable directory", path.display());
     io::Error::new(ErrorKind::PermissionDenied, why)
 }
 

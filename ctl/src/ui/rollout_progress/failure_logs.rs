@@ -1,4 +1,4 @@
-//! What a program has written before it failed: mostly the reason, which no exit code tells.
+//! Prints the last log lines of failed tasks, which usually explain more than the exit code.
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use tokio_stream::StreamExt;
 use crate::client::Client;
 use crate::ui::output;
 
-/// Lines of each service.
+/// Number of log lines shown per service.
 const LINES: i64 = 10;
-/// A node that is out of reach keeps its logs to itself.
+/// Timeout for fetching a service's logs, since its node may be unreachable.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// Shows the end of a failed task's log for each service that is not as asked for. What can't be had is left
-/// out: why it failed is told in any case.
+/// Prints the log tail of a failed task for each service that did not converge. Errors are ignored
+/// because the failure reason is printed anyway.
 pub(super) async fn tell(
     client: &mut Client,
     awaited: &[AwaitedService],
@@ -33,7 +33,7 @@ pub(super) async fn tell(
 async fn tell_of(client: &mut Client, service: &AwaitedService, is_missing: bool) -> Option<()> {
     let request = ListTasksRequest { service: service.name.clone(), ..ListTasksRequest::default() };
     let tasks = client.control.list_tasks(request).await.ok()?.into_inner().tasks;
-    // One that was rolled back has all its tasks, but none is what was asked for.
+    // A rolled-back service has all its replicas, but none with the requested spec.
     if !is_missing && tasks.iter().any(|task| is_well(task, service)) {
         return None;
     }
@@ -55,7 +55,7 @@ fn is_well(task: &Task, service: &AwaitedService) -> bool {
         && matches!(state, TaskState::Running | TaskState::Complete)
 }
 
-/// Since the change that is waited for, and of what it has asked for.
+/// Returns whether `task` has the awaited spec version and failed after the change.
 fn has_failed(task: &Task, service: &AwaitedService) -> bool {
     let status = task.status.clone().unwrap_or_default();
     status.state() == TaskState::Failed

@@ -1,4 +1,4 @@
-//! What hosts have routes to, in a form that thousands of ranges can be held against.
+//! An index of host routes for fast overlap checks against many candidate subnets.
 
 use std::sync::Arc;
 
@@ -7,17 +7,17 @@ use shoal_proto::v1::NodeRole;
 
 use crate::store::{Node, Store};
 
-/// Wider routes lead everywhere, as a VPN's `0.0.0.0/1` and `128.0.0.0/1` do in place of a default route: whoever has one
-/// has no network there, and no range would be free.
+/// Minimum prefix length of a route that blocks allocation. Wider routes, such as a VPN's
+/// `0.0.0.0/1` and `128.0.0.0/1`, act as default routes and would block every subnet.
 const WIDEST: u8 = 8;
 
-/// Routes of a node's host that keep networks away.
+/// Returns the node's host routes that subnets must not overlap.
 pub(super) fn routes(node: &Node) -> impl Iterator<Item = IpNet> {
     let routes = node.description.host_routes.iter().filter_map(|route| route.parse().ok());
     routes.filter(|route: &IpNet| route.prefix_len() >= WIDEST)
 }
 
-/// Ranges in order, none of which overlaps another.
+/// A sorted set of non-overlapping routes.
 pub(super) struct Routed(Vec<IpNet>);
 
 impl Routed {
@@ -29,7 +29,7 @@ impl Routed {
         Self::by(store.nodes().filter(|node| node.present_role() == NodeRole::Manager))
     }
 
-    /// Whether a route leads into the range.
+    /// Returns whether any route overlaps `range`.
     pub(super) fn overlaps(&self, range: impl Into<IpNet>) -> bool {
         let range = range.into();
         let first = self.0.partition_point(|route| route.broadcast() < range.network());
@@ -43,7 +43,7 @@ mod tests {
     use crate::testing::node;
 
     #[test]
-    fn a_range_is_routed_when_it_has_a_route_or_is_in_one() {
+    fn range_overlaps_containing_or_contained_route() {
         let mut host = node(1);
         let routes = ["0.0.0.0/1", "10.2.0.0/16", "10.1.0.7/32", "10.2.3.0/24", "fd00::/64", "?"];
         host.description.host_routes = routes.map(str::to_owned).to_vec();

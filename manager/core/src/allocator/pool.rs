@@ -1,4 +1,4 @@
-//! Where in a network's subnet addresses are found that nobody has asked for.
+//! The part of a network's subnet used for dynamic address allocation.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -7,7 +7,7 @@ use ipnet::{IpNet, Ipv4Net};
 
 use crate::store::Network;
 
-/// Addresses one after the other; never the network's, the broadcast address, or a reserved one.
+/// A contiguous address range, excluding the network, broadcast and reserved addresses.
 #[derive(Debug)]
 pub(super) struct Pool {
     pub(super) first: u32,
@@ -16,8 +16,9 @@ pub(super) struct Pool {
 }
 
 impl Pool {
-    /// The network's range, or else all of its subnet; none when there is no address in it. A subnet
-    /// stays when its spec changes: a range that is elsewhere by now goes with the next one.
+    /// Returns the pool for the network's `ip_range` or, by default, its whole subnet. Returns
+    /// `None` if the pool is empty. A network keeps its subnet when its spec changes, so a range
+    /// outside the current subnet is ignored.
     pub(super) fn of(network: &Network) -> Option<Self> {
         let Some(IpNet::V4(subnet)) = network.subnet else { return None };
         let range = network.spec.ip_range.parse::<Ipv4Net>().ok();
@@ -35,7 +36,7 @@ impl Pool {
         self.reserved.contains(&address)
     }
 
-    /// How far the one after an address is from the first; none for one that is not in it.
+    /// Returns the offset just past `address`, or `None` if it is outside the pool.
     pub(super) fn after(&self, address: IpAddr) -> Option<u32> {
         let IpAddr::V4(address) = address else { return None };
         let offset = u32::from(address).checked_sub(self.first)?;
@@ -43,7 +44,7 @@ impl Pool {
     }
 }
 
-/// What an address of the network is kept free for.
+/// Returns the `aux_addresses` name under which `address` is reserved, if any.
 pub(super) fn reserved_for(network: &Network, address: IpAddr) -> Option<&str> {
     let reserved = network.spec.aux_addresses.iter();
     let names = reserved.filter(|(_, text)| text.parse() == Ok(address)).map(|(name, _)| name);

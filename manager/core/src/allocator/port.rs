@@ -1,34 +1,35 @@
-//! Published ports: a port, protocol and host address belong to one service in the cluster.
+//! Allocates published ports. Each combination of port, protocol and host address belongs to at
+//! most one service.
 
 use shoal_proto::v1::PortSpec;
 
 use crate::store::{Service, Store};
 
-/// A published port that another service has.
+/// Error returned when a port is already published by a service.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("port {port}/{protocol} is already published by service {owner}{}", picked(*.is_picked))]
 pub struct PortClash {
     /// The published port.
     pub port: u32,
-    /// Its protocol.
+    /// The port's protocol.
     pub protocol: shoal_proto::v1::PortProtocol,
-    /// The service that has it.
+    /// Name of the service that publishes the port.
     pub owner: String,
-    /// By the node of one of its tasks, which has picked that number.
+    /// Whether a node assigned the port dynamically to one of that service's tasks.
     pub is_picked: bool,
 }
 
 fn picked(is_picked: bool) -> &'static str {
-    if is_picked { ", for a task whose node has picked that number" } else { "" }
+    if is_picked { " (assigned dynamically to one of its tasks)" } else { "" }
 }
 
-/// The first port of the list that a service other than `name` has, or the first of a range that
-/// others have all of.
+/// Returns the first conflict between `ports` and the ports of services other than `name`. A range
+/// only conflicts if all of its ports are in use.
 #[must_use]
 pub fn clash(store: &Store, name: &str, ports: &[PortSpec]) -> Option<PortClash> {
     let is_asked_for = |port: &&PortSpec| (port.published_port, port.published_from) != (0, 0);
     let mut ports = ports.iter().filter(is_asked_for).peekable();
-    // Most services publish none.
+    // Fast path: most services publish no ports.
     ports.peek()?;
     let picks = Picks::of(store);
     ports.find_map(|port| {
@@ -46,8 +47,8 @@ pub fn clash(store: &Store, name: &str, ports: &[PortSpec]) -> Option<PortClash>
     })
 }
 
-/// Numbers that nodes have picked for tasks, with the service of each: no service can be published on
-/// one of them while that task is there.
+/// Host ports that nodes assigned to tasks, with each task's service name. Such a port cannot be
+/// published cluster-wide while the task holds it.
 struct Picks<'a>(Vec<(&'a str, &'a PortSpec)>);
 
 impl<'a> Picks<'a> {
@@ -64,11 +65,11 @@ impl<'a> Picks<'a> {
     }
 }
 
-/// The service's ports with a number for each that is published without one. Ports in host mode
-/// keep 0: the node of each task picks.
+/// Returns the service's ports with unspecified published ports allocated. Host-mode ports stay 0,
+/// because each task's node picks them.
 pub(super) fn publish(store: &Store, service: &Service) -> Vec<PortSpec> {
     let mut ports: Vec<PortSpec> = Vec::with_capacity(service.spec.ports.len());
-    // Also those that come after the one that gets a number.
+    // Collect all fixed ports up front, including those listed after a dynamic port.
     let fixed = service.spec.ports.iter().filter(|port| port.published_port != 0);
     let fixed: Vec<PortSpec> = fixed.cloned().collect();
     for (index, wanted) in service.spec.ports.iter().enumerate() {
@@ -84,7 +85,7 @@ pub(super) fn publish(store: &Store, service: &Service) -> Vec<PortSpec> {
     ports
 }
 
-/// A free number, or 0 when the whole range is taken.
+/// Returns a free port number, or 0 if the range is exhausted.
 fn free(store: &Store, service: &Service, own: &[PortSpec], port: &PortSpec) -> u32 {
     let picks = Picks::of(store);
     let is_free = |number: &u32| {
@@ -96,7 +97,7 @@ fn free(store: &Store, service: &Service, own: &[PortSpec], port: &PortSpec) -> 
     port.candidates().find(is_free).unwrap_or(0)
 }
 
-/// The service of another name that has it.
+/// Returns a service other than `name` that holds `port`.
 fn owner<'a>(store: &'a Store, name: &str, port: &PortSpec) -> Option<&'a str> {
     let mut holders = store.port_holders(port).map(|holder| holder.spec.name.as_str());
     holders.find(|holder| *holder != name)

@@ -1,4 +1,4 @@
-//! Nothing is given twice, nothing that was given changes, and what can't be given is said.
+//! Tests that allocations are unique and stable, and that failures are reported.
 
 mod properties;
 
@@ -24,7 +24,7 @@ fn allocate(allocator: &mut Allocator, cluster: &mut Cluster) {
     cluster.commit(|store, context, changes| allocator.run(store, context, changes));
 }
 
-/// Network 1 with that subnet and service 1 on it.
+/// Creates a cluster with network 1 on `subnet` and service 1 attached to it.
 fn on_network(subnet: &str) -> (Cluster, Service) {
     let mut cluster = Cluster::default();
     let net = network(1, "net", subnet);
@@ -35,7 +35,7 @@ fn on_network(subnet: &str) -> (Cluster, Service) {
     (cluster, web)
 }
 
-/// Every address that something holds, as often as it is held.
+/// Returns all allocated addresses, including duplicates.
 fn held(cluster: &Cluster) -> Vec<IpAddr> {
     let gateways = cluster.store.networks().filter_map(|network| network.gateway);
     let vips = cluster.store.services().flat_map(|service| &service.vips).map(|vip| vip.address);
@@ -45,7 +45,7 @@ fn held(cluster: &Cluster) -> Vec<IpAddr> {
 }
 
 #[test]
-fn no_address_is_given_twice_and_a_full_network_says_so() {
+fn addresses_are_unique_and_exhaustion_is_reported() {
     for seed in 0..20 {
         let mut random = Lcg(seed);
         let mut allocator = Allocator::default();
@@ -78,7 +78,7 @@ fn no_address_is_given_twice_and_a_full_network_says_so() {
 }
 
 #[test]
-fn an_address_that_a_service_asks_for_is_nobody_elses_not_its_own_vip_either() {
+fn static_address_is_not_allocated_as_vip() {
     let mut allocator = Allocator::default();
     let (mut cluster, mut web) = on_network("10.9.0.0/28");
     task_spec_of(&mut web).networks[0].address = "10.9.0.2".to_owned();
@@ -92,7 +92,7 @@ fn an_address_that_a_service_asks_for_is_nobody_elses_not_its_own_vip_either() {
 }
 
 #[test]
-fn an_address_just_freed_is_not_the_next_given() {
+fn freed_address_is_not_reused_immediately() {
     let mut allocator = Allocator::default();
     let (mut cluster, web) = on_network("10.9.0.0/28");
     let mut given = Vec::new();
@@ -107,7 +107,7 @@ fn an_address_just_freed_is_not_the_next_given() {
 }
 
 #[test]
-fn addresses_are_of_the_range_but_for_those_asked_for_and_never_reserved_ones() {
+fn dynamic_addresses_respect_ip_range_and_reservations() {
     let mut allocator = Allocator::default();
     let (mut cluster, web) = on_network("10.9.0.0/28");
     let mut net = network(1, "net", "10.9.0.0/28");
@@ -127,8 +127,8 @@ fn addresses_are_of_the_range_but_for_those_asked_for_and_never_reserved_ones() 
     }
     allocate(&mut allocator, &mut cluster);
     let held: BTreeSet<IpAddr> = held(&cluster).into_iter().collect();
-    // The gateway's, the one asked for, and those of the range that are free: 10.9.0.15 is where
-    // all listen.
+    // Expect the gateway, the static address and the free addresses in the range. 10.9.0.15 is the
+    // broadcast address.
     let given = [1, 4, 8, 9, 11, 12, 13, 14].map(|last| ip(&format!("10.9.0.{last}")));
     assert_eq!(held, BTreeSet::from(given));
     let waiting: Vec<&str> =
@@ -138,7 +138,7 @@ fn addresses_are_of_the_range_but_for_those_asked_for_and_never_reserved_ones() 
 }
 
 #[test]
-fn a_reserved_address_is_not_given_to_who_asks_for_it() {
+fn rejects_request_for_reserved_address() {
     let mut allocator = Allocator::default();
     let (mut cluster, mut web) = on_network("10.9.0.0/28");
     let mut net = network(1, "net", "10.9.0.0/28");
@@ -172,12 +172,12 @@ fn a_task_gets_all_of_its_networks_or_none() {
 }
 
 #[test]
-fn an_address_asked_for_is_given_or_the_reason_is() {
+fn static_address_is_allocated_or_error_is_reported() {
     for (asked, error) in [
         ("10.9.0.9", ""),
         ("10.9.1.9", "address 10.9.1.9 is not in network net (10.9.0.0/28)"),
         ("nine", "\"nine\" is not an address (network net)"),
-        ("10.9.0.1", "address 10.9.0.1 of network net is its gateway's"),
+        ("10.9.0.1", "address 10.9.0.1 of network net is the gateway address"),
     ] {
         let mut allocator = Allocator::default();
         let (mut cluster, mut web) = on_network("10.9.0.0/28");
@@ -186,7 +186,7 @@ fn an_address_asked_for_is_given_or_the_reason_is() {
         cluster.put(task(2, &web, 2));
         allocate(&mut allocator, &mut cluster);
         assert_eq!(cluster.task(1).status.error, error, "{asked}");
-        // One of two that ask for the same gets it; nobody else can have it in the meantime.
+        // At most one of two tasks that request the same address gets it.
         assert_ne!(cluster.task(2).status.error, "", "{asked}");
         let got = cluster.task(1).networks.first().map(|held| held.address.to_string());
         assert_eq!(got, error.is_empty().then(|| format!("{asked}/28")));
@@ -194,21 +194,22 @@ fn an_address_asked_for_is_given_or_the_reason_is() {
 }
 
 #[test]
-fn an_ipv6_address_asks_for_the_one_that_it_goes_with() {
+fn static_ipv6_address_selects_paired_ipv4_address() {
     for (asked, asked6, got) in [
         ("", "fd00:9::9", Ok("10.9.0.9/28")),
-        ("", "fd00:9::1", Err("address fd00:9::1 of network net is its gateway's")),
-        ("", "fd00:9::", Err("address fd00:9:: of network net is no host's")),
+        ("", "fd00:9::1", Err("address fd00:9::1 of network net is the gateway address")),
+        ("", "fd00:9::", Err("address fd00:9:: of network net is not a host address")),
         ("10.9.0.9", "fd00:9::9", Ok("10.9.0.9/28")),
         (
             "10.9.0.8",
             "fd00:9::9",
             Err(
-                "address fd00:9::9 of network net goes with 10.9.0.9; with 10.9.0.8 goes fd00:9::8",
+                "address fd00:9::9 of network net is paired with 10.9.0.9; the IPv6 address for \
+                 10.9.0.8 is fd00:9::8",
             ),
         ),
         ("10.8.0.1", "fd00:9::9", Err("address 10.8.0.1 is not in network net (10.9.0.0/28)")),
-        ("", "fd00:9::10", Err("address fd00:9::10 of network net goes with none of 10.9.0.0/28")),
+        ("", "fd00:9::10", Err("address fd00:9::10 of network net has no corresponding address in 10.9.0.0/28")),
         ("", "fd00:8::9", Err("address fd00:8::9 is not in network net (fd00:9::/64)")),
         ("", "nine", Err("\"nine\" is not an IPv6 address (network net)")),
     ] {
@@ -233,7 +234,7 @@ fn an_ipv6_address_asks_for_the_one_that_it_goes_with() {
 }
 
 #[test]
-fn who_holds_an_address_holds_the_one_that_goes_with_it() {
+fn each_address_has_unique_ipv6_address() {
     for seed in 0..20 {
         let mut random = Lcg(seed);
         let mut allocator = Allocator::default();
@@ -285,13 +286,13 @@ fn a_service_has_one_vip_on_each_of_its_networks() {
 }
 
 #[test]
-fn subnets_overlap_neither_each_other_nor_a_hosts_routes() {
+fn subnets_avoid_other_networks_and_host_routes() {
     for seed in 0..20 {
         let mut random = Lcg(seed);
         let mut allocator = Allocator::default();
         let mut cluster = Cluster::default();
         let mut host = node(1);
-        // The default route covers everything and forbids nothing.
+        // Default routes are ignored.
         let routes = ["0.0.0.0/0", "0.0.0.0/1", "10.208.0.0/20", "no route"];
         host.description.host_routes = routes.map(str::to_owned).to_vec();
         cluster.put(host);
@@ -327,7 +328,7 @@ fn subnets_overlap_neither_each_other_nor_a_hosts_routes() {
 }
 
 #[test]
-fn a_host_with_routes_to_everything_takes_no_network_from_the_others() {
+fn host_routes_cannot_block_allocation() {
     let mut allocator = Allocator::default();
     let mut cluster = Cluster::default();
     let mut host = node(1);
@@ -346,11 +347,11 @@ fn a_host_with_routes_to_everything_takes_no_network_from_the_others() {
         .networks()
         .filter_map(|network| network.subnet.map(|subnet| subnet.to_string()))
         .collect();
-    assert_eq!(given, ["10.208.16.0/22", "10.208.20.0/22"], "where only one host has a route");
+    assert_eq!(given, ["10.208.16.0/22", "10.208.20.0/22"], "expected subnets that overlap only one host's routes");
 }
 
 #[test]
-fn a_workers_routes_lead_no_network_to_a_range_of_its_choice() {
+fn worker_routes_cannot_steer_subnet_choice() {
     for (routes, expected) in [
         (&["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/18"][..], "10.208.0.0/22"),
         (&["10.0.0.0/8", "172.16.0.0/16"], "10.208.0.0/22"),
@@ -368,7 +369,7 @@ fn a_workers_routes_lead_no_network_to_a_range_of_its_choice() {
 }
 
 #[test]
-fn a_network_without_addresses_says_why_on_its_tasks() {
+fn subnet_errors_are_reported_on_tasks() {
     for (subnet, gateway, error) in [
         ("10.1.0.128/25", "", "network b: 10.1.0.128/25 overlaps network a (10.1.0.0/24)"),
         ("10.2.3.0/24", "", "network b: 10.2.3.0/24 overlaps the route 10.2.0.0/16 of node node-1"),
@@ -376,7 +377,7 @@ fn a_network_without_addresses_says_why_on_its_tasks() {
         (
             "10.3.0.0/24",
             "10.4.0.1",
-            "network b: gateway \"10.4.0.1\" is no host's address in 10.3.0.0/24",
+            "network b: gateway \"10.4.0.1\" is not a host address in 10.3.0.0/24",
         ),
     ] {
         let mut allocator = Allocator::default();
@@ -397,7 +398,7 @@ fn a_network_without_addresses_says_why_on_its_tasks() {
 }
 
 #[test]
-fn a_task_that_is_held_back_goes_on_saying_until_when() {
+fn task_in_backoff_keeps_status_message() {
     for (seconds, message) in [(5, "starts again at noon"), (0, "waits for a node")] {
         let mut cluster = Cluster::default();
         let mut held = task(1, &service(1, "web", 1), 1);
@@ -422,7 +423,7 @@ fn published(cluster: &Cluster, service: u128) -> Vec<u32> {
 }
 
 #[test]
-fn ports_keep_their_numbers_and_those_without_get_one() {
+fn keeps_fixed_ports_and_allocates_dynamic_ports() {
     let mut allocator = Allocator::default();
     let mut cluster = Cluster::default();
     cluster.put(publishing(1, vec![port(8080), port(0), host_port(9090), host_port(0), port(0)]));
@@ -435,18 +436,18 @@ fn ports_keep_their_numbers_and_those_without_get_one() {
     let web = cluster.store.service_by_name("web-1").unwrap().clone();
     cluster.put(task(1, &web, 1));
     allocate(&mut allocator, &mut cluster);
-    assert_eq!(published(&cluster, 1), first, "what was given stays");
+    assert_eq!(published(&cluster, 1), first, "allocated ports are stable");
     assert_eq!(cluster.task(1).ports, web.ports);
     assert_eq!((published(&cluster, 2), published(&cluster, 3)), (vec![30_002], vec![30_003]));
 
     cluster.delete(Key::Service(ServiceId::from_bits(1)));
     cluster.put(publishing(4, vec![port(0)]));
     allocate(&mut allocator, &mut cluster);
-    assert_eq!(published(&cluster, 4), [30_000], "what was freed is given again");
+    assert_eq!(published(&cluster, 4), [30_000], "freed ports are reused");
 }
 
 #[test]
-fn of_a_range_the_first_is_taken_that_nobody_has() {
+fn allocates_first_free_port_in_range() {
     let range = |from, to| PortSpec { published_from: from, published_to: to, ..port(0) };
     let mut allocator = Allocator::default();
     let mut cluster = Cluster::default();
@@ -458,19 +459,20 @@ fn of_a_range_the_first_is_taken_that_nobody_has() {
     let refused = clash(&cluster.store, "web-4", &[range(8000, 8002)]).unwrap();
     assert_eq!((refused.port, refused.owner.as_str()), (8000, "web-1"));
     assert_eq!(clash(&cluster.store, "web-4", &[range(8000, 8003)]), None);
-    // Nor one that the service itself asks for further on; the first of the cluster's own is no other.
+    // Skip fixed ports that the same service lists later. A fixed port at the start of the dynamic
+    // range conflicts like any other.
     cluster.put(publishing(5, vec![range(9000, 9001), port(9000), port(30_000)]));
     allocate(&mut allocator, &mut cluster);
     assert_eq!(published(&cluster, 5), [9001, 9000, 30_000]);
     assert!(clash(&cluster.store, "web-4", &[port(30_000)]).is_some());
-    // What was given stays while it is in the range.
+    // An allocated port is kept as long as it is within the range.
     cluster.delete(Key::Service(ServiceId::from_bits(1)));
     allocate(&mut allocator, &mut cluster);
     assert_eq!(published(&cluster, 2), [8001]);
 }
 
 #[test]
-fn services_that_ask_at_the_same_time_get_different_ports() {
+fn services_allocated_together_get_distinct_ports() {
     let mut cluster = Cluster::default();
     for number in 1..=3 {
         cluster.put(publishing(number, vec![port(0)]));
@@ -522,7 +524,7 @@ fn a_port_belongs_to_one_service_by_number_protocol_and_address() {
 }
 
 #[test]
-fn what_a_node_has_picked_for_a_task_is_no_services_while_the_task_is_there() {
+fn node_assigned_port_is_reserved_until_task_terminates() {
     let mut cluster = Cluster::default();
     let web = publishing(1, vec![host_port(0)]);
     let range = PortSpec { published_from: 30_000, published_to: 30_001, ..host_port(0) };
@@ -536,11 +538,11 @@ fn what_a_node_has_picked_for_a_task_is_no_services_while_the_task_is_there() {
     let refused = |cluster: &Cluster, port: PortSpec| {
         clash(&cluster.store, "web-3", &[port]).map(|clash| clash.to_string())
     };
-    let words = "port 50051/tcp is already published by service web-1, for a task whose node has \
-                 picked that number";
+    let words = "port 50051/tcp is already published by service web-1 (assigned dynamically to one of \
+         its tasks)";
     assert_eq!(refused(&cluster, port(50_051)).as_deref(), Some(words));
-    assert_eq!(refused(&cluster, host_port(50_051)), None, "that is for another node");
-    assert!(clash(&cluster.store, "web-1", &[port(50_051)]).is_some(), "its own too");
+    assert_eq!(refused(&cluster, host_port(50_051)), None, "a host-mode port can use another node");
+    assert!(clash(&cluster.store, "web-1", &[port(50_051)]).is_some(), "the port also conflicts within its own service");
     cluster.put(publishing(3, vec![port(0)]));
     allocate(&mut Allocator::default(), &mut cluster);
     assert_eq!(published(&cluster, 3), [30_001]);
@@ -549,7 +551,7 @@ fn what_a_node_has_picked_for_a_task_is_no_services_while_the_task_is_there() {
 }
 
 #[test]
-fn the_range_of_a_network_that_a_node_may_still_have_is_not_the_next_ones() {
+fn subnet_is_not_reused_while_node_is_down() {
     let mut cluster = Cluster::default();
     let ranges = |cluster: &mut Cluster, number| {
         let net = dual_stack(network(number, "net", ""), "");
@@ -561,7 +563,7 @@ fn the_range_of_a_network_that_a_node_may_still_have_is_not_the_next_ones() {
     };
     cluster.put(node(1));
     let first = ranges(&mut cluster, 1);
-    assert_eq!(ranges(&mut cluster, 2), first, "all have been told");
+    assert_eq!(ranges(&mut cluster, 2), first, "subnets are reused when all nodes are up");
     let mut away = node(1);
     away.status.set_state(NodeState::Down);
     cluster.put(away);

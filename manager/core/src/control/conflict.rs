@@ -1,5 +1,5 @@
-//! What is left of a pass when somebody was faster: services are decided on one by one, so that only those
-//! that the conflict is about are decided on again.
+//! Salvages a pass after a write conflict. Services are reconciled independently, so only the
+//! conflicting services must be reconciled again.
 
 use std::collections::BTreeSet;
 
@@ -8,14 +8,14 @@ use shoal_proto::ServiceId;
 use super::node_of;
 use crate::store::{Change, Conflict, Key, Object, Store};
 
-/// The services that are to be decided on again, and what can be tried as it is; none when a conflict is about
-/// what several of them build on.
+/// Splits a failed pass into the services to requeue and the changes to retry. Returns `None` if
+/// the conflict cannot be attributed to specific services.
 pub(super) fn divide(
     store: &Store,
     changes: Vec<Change>,
     conflict: &Conflict,
 ) -> Option<(BTreeSet<ServiceId>, Vec<Change>)> {
-    // Of two that stand against each other, the one that is not there yet gives way.
+    // If two objects conflict, the uncommitted object yields.
     let key = match conflict {
         Conflict::Stale { key, .. } => *key,
         Conflict::Taken { by, .. } | Conflict::Missing { by, .. } => *by,
@@ -42,7 +42,7 @@ pub(super) fn divide(
     Some((given_up, left))
 }
 
-/// The service that a change is a part of.
+/// Returns the service that a change belongs to.
 fn service_of(store: &Store, change: &Change) -> Option<ServiceId> {
     if let Change::Put { object: Object::Task(task), .. } = change {
         return Some(task.service);

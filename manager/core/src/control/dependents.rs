@@ -1,5 +1,5 @@
-//! Which services look at more than their own tasks: those that depend on others, and those that are on every
-//! node. Kept as services change, so that a task's event needs no look at all of them.
+//! Index of services that react to more than their own tasks: dependents of other services, and
+//! global services. It avoids scanning all services on every task event.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +10,10 @@ use crate::store::{Service, Store};
 
 #[derive(Debug, Default)]
 pub(super) struct Followers {
-    /// By the names of those that they depend on.
+    /// Dependent services, keyed by the name of their dependency.
     dependents: BTreeMap<String, BTreeSet<ServiceId>>,
     global: BTreeSet<ServiceId>,
-    /// What each depends on, to be found when it has changed.
+    /// The dependencies of each service, used to update `dependents`.
     dependencies: BTreeMap<ServiceId, Vec<String>>,
 }
 
@@ -52,12 +52,12 @@ impl Followers {
         }
     }
 
-    /// Those whose tasks wait for the service of that name.
+    /// Returns the services that depend on the service `name`.
     pub(super) fn dependents(&self, name: &str) -> impl Iterator<Item = ServiceId> {
         self.dependents.get(name).into_iter().flatten().copied()
     }
 
-    /// Those with a task on every node.
+    /// Returns the global services.
     pub(super) fn global(&self) -> impl Iterator<Item = ServiceId> {
         self.global.iter().copied()
     }

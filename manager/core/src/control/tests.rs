@@ -1,4 +1,4 @@
-//! All loops together over simulated agents, until nothing more changes.
+//! Tests that run all control loops against simulated agents until the cluster converges.
 
 mod colocation;
 mod conflicts;
@@ -25,7 +25,7 @@ use crate::testing::{
     Cluster, Lcg, declared, node, port, service, service_spec, stack, stack_spec,
 };
 
-/// A leader with its control loops, and agents that do at once what is wanted of them.
+/// A leader's control loops, with simulated agents that reach the desired state immediately.
 struct Leader {
     cluster: Cluster,
     control: Control,
@@ -49,18 +49,18 @@ impl Leader {
         let (deployed, changes) = self.cluster.propose(|store, context, changes| {
             deploy_stack(store, spec.clone(), true, context, changes)
         });
-        deployed.expect("nothing stands against the spec");
+        deployed.expect("the spec is valid");
         self.commit(changes);
     }
 
-    /// The newest task of the slot fails.
+    /// Fails the newest task in `slot`.
     fn fail(&mut self, slot: &str) {
         let task = lookup::task(&self.cluster.store, slot).expect("the slot has a task").id;
         let events = self.cluster.report(task, TaskState::Failed);
         self.control.observe(&self.cluster.store, &events);
     }
 
-    /// One pass; whether it changed anything, and when the next is due.
+    /// Runs one pass. Returns whether it changed anything and when the next pass is due.
     fn pass(&mut self) -> (bool, Option<SystemTime>) {
         let control = &mut self.control;
         let uptime = self.cluster.now.duration_since(SystemTime::UNIX_EPOCH).unwrap();
@@ -70,7 +70,7 @@ impl Leader {
         (changed, pass.wake_at)
     }
 
-    /// Runs until nothing is left to do at any time.
+    /// Runs passes, advancing the clock, until no work remains.
     #[track_caller]
     fn settle(&mut self) {
         for _ in 0..200 {
@@ -85,10 +85,10 @@ impl Leader {
                 None => return,
             }
         }
-        panic!("it never comes to rest: {:#?}", self.cluster.store.tasks().collect::<Vec<_>>());
+        panic!("the cluster did not converge: {:#?}", self.cluster.store.tasks().collect::<Vec<_>>());
     }
 
-    /// Each service has what its spec says, and a leader that starts now has nothing to do.
+    /// Asserts that every service matches its spec and that a new leader would change nothing.
     #[track_caller]
     fn assert_as_wanted(&mut self, case: &str) {
         let store = &self.cluster.store;
@@ -101,11 +101,11 @@ impl Leader {
             let running = store.service_tasks(service.id).filter(|task| up(task)).count() as u64;
             let name = &service.spec.name;
             let store::ServiceMode::Replicated(wanted) = service.mode() else {
-                panic!("{name} is another")
+                panic!("{name} is not replicated")
             };
             assert_eq!(running, wanted, "{case}: running tasks of {name}");
             let live = store.service_tasks(service.id).filter(|task| task.is_live()).count() as u64;
-            assert_eq!(live, running, "{case}: tasks of {name} that are wanted");
+            assert_eq!(live, running, "{case}: live tasks of {name}");
         }
         let mut next = Control::new(store);
         let pass = self.cluster.with(|store, context| next.run(store, Duration::ZERO, context));
@@ -113,7 +113,7 @@ impl Leader {
     }
 }
 
-/// Stack app: three of web, on a port that the cluster picks, wait for db to be healthy.
+/// Returns stack `app`: three `web` replicas with a dynamic port that wait for `db` to be healthy.
 fn app() -> StackSpec {
     let mut spec = stack_spec("app", &["web", "db"]);
     let web = declared(&mut spec, "web");
@@ -135,7 +135,7 @@ fn set_image(spec: &mut StackSpec, service: &str, image: &str) {
 }
 
 #[test]
-fn a_deploy_an_update_a_failure_and_a_removal_each_come_to_rest() {
+fn converges_after_deploy_update_failure_and_removal() {
     let mut leader = Leader::new(3);
     let mut spec = app();
     leader.deploy(&spec);
@@ -174,7 +174,7 @@ fn a_deploy_an_update_a_failure_and_a_removal_each_come_to_rest() {
 }
 
 #[test]
-fn whatever_happens_the_cluster_comes_to_what_is_wanted() {
+fn converges_after_random_changes() {
     for seed in 0..15 {
         let mut random = Lcg(seed);
         let mut leader = Leader::new(2);
@@ -195,7 +195,7 @@ fn whatever_happens_the_cluster_comes_to_what_is_wanted() {
                 _ => leader.fail("app_db.1"),
             }
             leader.deploy(&spec);
-            // A change on top of one that is under way.
+            // Make another change while the first is in progress.
             for _ in 0..random.below(4) {
                 leader.pass();
                 let events = leader.cluster.agents();
@@ -210,7 +210,7 @@ fn whatever_happens_the_cluster_comes_to_what_is_wanted() {
 }
 
 #[test]
-fn what_is_lost_is_given_up_in_the_commit_that_places_its_successor() {
+fn lost_task_is_shut_down_in_commit_that_schedules_replacement() {
     let mut leader = Leader::new(2);
     leader.deploy(&app());
     leader.settle();
@@ -221,7 +221,7 @@ fn what_is_lost_is_given_up_in_the_commit_that_places_its_successor() {
     leader.control.observe(&leader.cluster.store, &events);
     loop {
         let (changed, _) = leader.pass();
-        assert!(changed, "nothing takes its place");
+        assert!(changed, "no replacement was scheduled");
         let store = &leader.cluster.store;
         let placed = store.service_tasks(lost.service).any(|task| {
             task.slot == lost.slot && task.id != lost.id && task.is_live() && task.node.is_some()
@@ -234,7 +234,7 @@ fn what_is_lost_is_given_up_in_the_commit_that_places_its_successor() {
 }
 
 #[test]
-fn tasks_wait_for_a_node_and_say_so() {
+fn pending_tasks_report_missing_nodes() {
     let mut leader = Leader::new(0);
     leader.deploy(&app());
     leader.settle();
@@ -268,7 +268,7 @@ fn web_starts_in_the_pass_after_db_is_healthy() {
 }
 
 #[test]
-fn a_removed_stack_hands_over_what_others_use_in_entries_that_fit() {
+fn removed_stack_releases_shared_payloads_in_batches() {
     let mut leader = Leader::new(1);
     leader.deploy(&app());
     leader.settle();
@@ -312,7 +312,7 @@ fn a_removed_stack_hands_over_what_others_use_in_entries_that_fit() {
 }
 
 #[test]
-fn what_runs_goes_on_while_its_successor_waits_for_another_service() {
+fn old_task_keeps_running_while_replacement_waits_for_dependency() {
     let mut leader = Leader::new(1);
     let mut spec = app();
     leader.deploy(&spec);
@@ -321,7 +321,7 @@ fn what_runs_goes_on_while_its_successor_waits_for_another_service() {
     set_image(&mut spec, "web", "web:2");
     leader.deploy(&spec);
     let web = leader.cluster.store.service_by_name("app_web").unwrap().clone();
-    // Of db nothing is heard, and web's new tasks are ready for long.
+    // db reports nothing, while web's new tasks stay ready for many passes.
     for _ in 0..10 {
         leader.pass();
         let tasks = leader.cluster.store.service_tasks(web.id);
@@ -358,7 +358,7 @@ fn a_restart_waits_for_its_delay_and_no_longer() {
 }
 
 #[test]
-fn an_update_goes_through_where_two_tasks_of_a_slot_do_not_fit() {
+fn update_completes_with_exclusive_host_port() {
     let mut leader = Leader::new(1);
     let mut spec = stack_spec("app", &["web"]);
     let mode = PublishMode::Host.into();
@@ -373,7 +373,7 @@ fn an_update_goes_through_where_two_tasks_of_a_slot_do_not_fit() {
 }
 
 #[test]
-fn an_update_goes_through_where_a_slot_has_all_of_a_generic_resource() {
+fn update_completes_with_exhausted_generic_resource() {
     let mut leader = Leader::new(0);
     let mut host = node(1);
     let kind = "gpu".to_owned();
@@ -397,7 +397,7 @@ fn an_update_goes_through_where_a_slot_has_all_of_a_generic_resource() {
 }
 
 #[test]
-fn one_that_makes_room_is_replaced_once_and_its_successor_waits() {
+fn preempted_task_is_replaced_once_and_replacement_waits() {
     for (count, names) in [(2, vec![]), (0, vec!["a".to_owned(), "b".to_owned()])] {
         let mut leader = Leader::new(0);
         let mut host = node(1);
@@ -417,11 +417,11 @@ fn one_that_makes_room_is_replaced_once_and_its_successor_waits() {
         leader.deploy(&alone);
         leader.settle();
         leader.deploy(&spec);
-        // The node takes its time to stop it.
+        // The node is slow to stop the preempted task.
         for _ in 0..10 {
             leader.pass();
         }
-        let low = leader.cluster.store.service_by_name("app_low").expect("it is there").id;
+        let low = leader.cluster.store.service_by_name("app_low").expect("the service exists").id;
         let tasks: Vec<_> = leader.cluster.store.service_tasks(low).collect();
         assert_eq!(tasks.len(), 2, "{tasks:#?}");
         leader.settle();
@@ -434,16 +434,16 @@ fn one_that_makes_room_is_replaced_once_and_its_successor_waits() {
 }
 
 #[test]
-fn a_pass_commits_one_change_an_object_against_what_is_committed() {
+fn merge_yields_one_change_per_object_against_committed_versions() {
     let mut cluster = Cluster::default();
     cluster.put(stack(1, "app"));
     cluster.put(service(1, "web", 1));
     let put = |expected, object: Object| Change::Put { expected, object };
     let last: Object = service(1, "web", 3).into();
-    let made = service(2, "made and taken away", 1);
+    let made = service(2, "created and deleted", 1);
     let new: Object = service(3, "new", 1).into();
     let app = Key::Stack(stack(1, "app").id);
-    // Versions of 10 and more are those of the pass's own view.
+    // Versions of 10 and above are provisional versions from the pass's view.
     let merged = merge(
         &cluster.store,
         vec![
@@ -461,13 +461,13 @@ fn a_pass_commits_one_change_an_object_against_what_is_committed() {
 }
 
 #[test]
-fn a_large_deploy_is_decided_in_parts_and_all_of_it_comes() {
+fn large_deploy_completes_in_batches() {
     let mut leader = Leader::new(20);
     let mut spec = stack_spec("big", &["one", "two", "three"]);
     for name in ["one", "two", "three"] {
         let declared = declared(&mut spec, name);
         declared.mode = service_spec(name, 1500).mode;
-        // More than a network has addresses for.
+        // There are more tasks than a network has addresses.
         declared.task.get_or_insert_default().networks.clear();
     }
     leader.deploy(&spec);
@@ -484,7 +484,7 @@ fn a_large_deploy_is_decided_in_parts_and_all_of_it_comes() {
         }
         leader.commit(pass.changes);
         passes += 1;
-        assert!(passes < 100, "it does not end");
+        assert!(passes < 100, "the cluster did not converge");
     }
     let placed = leader.cluster.store.tasks().filter(|task| task.node.is_some()).count();
     assert_eq!(placed, 4500);
@@ -492,7 +492,7 @@ fn a_large_deploy_is_decided_in_parts_and_all_of_it_comes() {
 }
 
 #[test]
-fn a_pass_that_uses_more_nodes_than_it_may_change_objects_commits() {
+fn commits_with_more_nodes_than_batch_limit() {
     let mut leader = Leader::new(2500);
     let mut spec = stack_spec("app", &["web"]);
     let web = declared(&mut spec, "web");
@@ -507,7 +507,7 @@ fn a_pass_that_uses_more_nodes_than_it_may_change_objects_commits() {
 }
 
 #[test]
-fn a_service_with_more_tasks_than_a_pass_takes_away_goes_after_them() {
+fn removes_service_with_more_tasks_than_batch_limit() {
     let mut leader = Leader::new(3);
     leader.control.most = 4;
     leader.deploy(&app());
@@ -522,7 +522,7 @@ fn a_service_with_more_tasks_than_a_pass_takes_away_goes_after_them() {
 }
 
 #[test]
-fn what_a_revision_was_on_stays_until_nobody_can_go_back_to_it() {
+fn network_is_retained_while_revision_references_it() {
     let mut leader = Leader::new(1);
     let mut spec = stack_spec("app", &["web"]);
     leader.deploy(&spec);
@@ -540,7 +540,7 @@ fn what_a_revision_was_on_stays_until_nobody_can_go_back_to_it() {
     assert_eq!(back, Ok(1));
     leader.commit(changes);
     leader.settle();
-    leader.assert_as_wanted("gone back");
+    leader.assert_as_wanted("rolled back");
 
     for number in 0..KEPT {
         assert!(is_there(&leader));
@@ -552,7 +552,7 @@ fn what_a_revision_was_on_stays_until_nobody_can_go_back_to_it() {
 }
 
 #[test]
-fn a_stack_leaves_behind_what_others_use() {
+fn stack_removal_keeps_networks_used_by_others() {
     let mut leader = Leader::new(1);
     leader.deploy(&stack_spec("app", &["web"]));
     let mut guest = stack_spec("guest", &["web"]);
@@ -566,13 +566,13 @@ fn a_stack_leaves_behind_what_others_use() {
     leader.commit(changes);
     leader.settle();
     assert_eq!(leader.cluster.store.stack_by_name("app"), None);
-    let net = leader.cluster.store.network_by_name("app_net").expect("a guest is on it");
+    let net = leader.cluster.store.network_by_name("app_net").expect("the guest stack uses the network");
     assert_eq!(net.stack, None);
-    leader.assert_as_wanted("without its host");
+    leader.assert_as_wanted("after removing the owning stack");
 }
 
 #[test]
-fn what_waits_for_a_time_is_looked_at_when_the_clock_is_set_back() {
+fn timers_are_recomputed_when_clock_moves_backward() {
     let day = Duration::from_secs(86_400);
     let mut leader = Leader::new(1);
     let mut spec = stack_spec("s", &["report"]);
@@ -584,7 +584,7 @@ fn what_waits_for_a_time_is_looked_at_when_the_clock_is_set_back() {
     leader.deploy(&spec);
     let next = |leader: &mut Leader| {
         while leader.pass().0 {}
-        leader.pass().1.expect("a run is to come")
+        leader.pass().1.expect("a run is scheduled")
     };
     assert!(next(&mut leader) <= leader.cluster.now + day);
     leader.cluster.now -= 30 * day;
@@ -592,7 +592,7 @@ fn what_waits_for_a_time_is_looked_at_when_the_clock_is_set_back() {
 }
 
 #[test]
-fn a_stack_that_is_too_large_for_one_entry_goes_in_several() {
+fn large_stack_is_removed_in_batches() {
     let mut leader = Leader::new(1);
     leader.deploy(&stack_spec("app", &["a", "b", "c"]));
     leader.settle();

@@ -1,9 +1,9 @@
-//! The networks that a service's tasks are on, each once.
+//! Deduplicates a service's network attachments.
 
 use shoal_proto::v1::NetworkAttachmentSpec;
 
-/// Makes one place of several on a network, with the names of all: two keys of a file may stand for one that is
-/// external.
+/// Merges attachments to the same network, combining their aliases. Two keys in a compose file may
+/// refer to the same external network.
 pub(super) fn unite(attached: &mut Vec<NetworkAttachmentSpec>) {
     let mut united: Vec<NetworkAttachmentSpec> = Vec::with_capacity(attached.len());
     for one in attached.drain(..) {

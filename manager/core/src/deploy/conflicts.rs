@@ -1,4 +1,5 @@
-//! What one service has and no other can have meanwhile, looked at for better words than the store's.
+//! Checks a service's exclusive resources up front, to give clearer errors than the store's
+//! conflicts.
 
 use shoal_proto::v1::ServiceSpec;
 
@@ -6,7 +7,7 @@ use super::DeployError;
 use crate::allocator;
 use crate::store::{Service, Store, container_name};
 
-/// Whether the service can have its ports and its container's name.
+/// Checks that the service's published ports and container name are available.
 pub(super) fn check_claims(store: &Store, spec: &ServiceSpec) -> Result<(), DeployError> {
     check_container_name(store, spec, |_| false)?;
     match allocator::clash(store, &spec.name, &spec.ports) {
@@ -15,7 +16,8 @@ pub(super) fn check_claims(store: &Store, spec: &ServiceSpec) -> Result<(), Depl
     }
 }
 
-/// `gives_up` says of whoever has the name whether it is free all the same.
+/// Checks that the container name is available. `gives_up` reports whether its current owner
+/// releases it in the same change.
 pub(super) fn check_container_name(
     store: &Store,
     spec: &ServiceSpec,

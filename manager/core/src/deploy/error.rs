@@ -1,4 +1,4 @@
-//! What stands against a stack or service.
+//! Errors from stack and service operations.
 
 use shoal_proto::v1::PayloadKind;
 
@@ -8,174 +8,177 @@ use crate::lookup::LookupError;
 use crate::network::NetworkError;
 use crate::payload::PayloadError;
 
-/// Why a stack or service can't be made so.
+/// Error returned when a stack or service cannot be created or changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DeployError {
-    /// The spec itself is wrong.
+    /// The spec is invalid.
     #[error(transparent)]
     Spec(#[from] SpecError),
-    /// A port is another service's.
+    /// A port is already published by another service.
     #[error("service {service}: {clash}; publish another port or remove that service")]
     Port {
-        /// The service that asks for it.
+        /// The service that requests the port.
         service: String,
-        /// Who has it.
+        /// The conflicting port and its owner.
         clash: PortClash,
     },
-    /// What people are to call a service's container is the name of another's.
+    /// The container name is already used by another service.
     #[error(
-        "service {service}: the container name {name} is that of service {owner}; choose another, or \
-         leave it out: the container is {service}.1 anyway"
+        "service {service}: container name {name} is already used by service {owner}; choose \
+         another name, or omit it to use {service}.1"
     )]
     ContainerName {
-        /// The service that asks for it.
+        /// The service that requests the name.
         service: String,
-        /// The name.
+        /// The container name.
         name: String,
-        /// The service that has it.
+        /// The service that uses the name.
         owner: String,
     },
-    /// A network that should be there already is not.
+    /// An external network does not exist.
     #[error(
-        "network {name} is declared external and does not exist; make it with \"ctl network create {name}\""
+        "network {name} is declared external and does not exist; create it with \"ctl network \
+         create {name}\""
     )]
     ExternalNetwork {
-        /// Its full name.
+        /// The full network name.
         name: String,
     },
-    /// A network keeps its addresses for as long as it is there.
+    /// The addresses of an existing network cannot be changed.
     #[error(
-        "network {name} has {has}, and tasks may have addresses of it; deploy it under another name, or remove \
-         the stack first"
+        "network {name} already has {has}, which cannot be changed because tasks may be using \
+         it; deploy the network under another name, or remove the stack first"
     )]
     Ranges {
-        /// Its name.
+        /// The network name.
         name: String,
-        /// What it has that is asked to be another.
+        /// The current setting that the spec would change.
         has: String,
     },
-    /// A volume that should be there already is not.
+    /// An external volume does not exist on any node.
     #[error(
-        "volume {name} is declared external, and no node has it; make it with \"ctl volume create {name}\""
+        "volume {name} is declared external, and no node has it; create it with \"ctl volume \
+         create {name}\""
     )]
     ExternalVolume {
-        /// Its name.
+        /// The volume name.
         name: String,
     },
-    /// A volume has files where another thing was to be mounted.
+    /// A volume's new mount options would hide its existing data.
     #[error(
-        "volume {name} has files of its own on node {node}, which {mount} would hide; give the new one \
-         another name, or remove it there first"
+        "volume {name} has local data on node {node} that mounting {mount} would hide; use \
+         another volume name, or remove the volume from that node first"
     )]
     HiddenFiles {
-        /// Its name.
+        /// The volume name.
         name: String,
-        /// Who has it.
+        /// The node that has the data.
         node: String,
-        /// What was to be mounted.
+        /// The requested mount source.
         mount: String,
     },
-    /// The stack's last removal is not over.
+    /// The stack is still being removed.
     #[error("stack {name} is being removed; deploy it again when it is gone")]
     Removing {
         /// The stack.
         name: String,
     },
-    /// A service or network of that name belongs to something else.
-    #[error("the {kind} name {name} is taken by one that is not of stack {stack}")]
+    /// A service or network with this name exists outside the stack.
+    #[error("the {kind} name {name} is already in use outside stack {stack}")]
     Foreign {
-        /// "service" or "network".
+        /// The object type, such as "service" or "network".
         kind: &'static str,
         /// The full name.
         name: String,
         /// The stack being deployed.
         stack: String,
     },
-    /// Two of a file's keys stand for things of one name, and not for the same thing.
+    /// Two keys in a compose file define different objects with the same name.
     #[error(
-        "the {kind}s {} and {} are both called {name}; give one another name, or use one of them for both",
+        "the {kind}s {} and {} are both called {name}; rename one of them, or use a single \
+         definition",
         keys[0], keys[1]
     )]
     SameName {
-        /// "network", "secret", "config".
+        /// The object type: "network", "secret" or "config".
         kind: &'static str,
         /// The full name.
         name: String,
         /// The keys, in the order of the file.
         keys: [String; 2],
     },
-    /// A secret or config can't be as it is asked for.
+    /// A secret or config is invalid.
     #[error(transparent)]
     Payload(#[from] PayloadError),
-    /// A secret or config that should be there already is not.
+    /// An external secret or config does not exist.
     #[error(
-        "{kind} {name} is declared external and does not exist; make it with \"ctl {kind} create {name} FILE\""
+        "{kind} {name} is declared external and does not exist; create it with \"ctl {kind} \
+         create {name} FILE\""
     )]
     ExternalPayload {
-        /// Secret or config.
+        /// The payload kind.
         kind: PayloadKind,
-        /// Its full name.
+        /// The full name of the secret or config.
         name: String,
     },
-    /// One of that name has tasks that still end.
-    #[error("service {name} is being removed; try again when its tasks have ended")]
+    /// A service with this name is still being removed.
+    #[error("service {name} is being removed; try again when its tasks have stopped")]
     Leaving {
-        /// The name.
+        /// The service name.
         name: String,
     },
-    /// A service of that name is there.
-    #[error("the name {name} is taken by a service that exists")]
+    /// A service with this name already exists.
+    #[error("a service named {name} already exists")]
     Taken {
-        /// The name.
+        /// The service name.
         name: String,
     },
-    /// A service is what it is.
-    #[error("service {service}: {what} can't be changed; remove the service and make it anew")]
+    /// An immutable property of the service would change.
+    #[error("service {service}: {what} cannot be changed; remove and recreate the service")]
     Fixed {
         /// The service.
         service: String,
-        /// "its name", "its mode".
+        /// The immutable property: "its name" or "its mode".
         what: &'static str,
     },
-    /// The service is on its way out.
-    #[error("service {service} is being removed; make it again when it is gone")]
+    /// The service is being removed.
+    #[error("service {service} is being removed; recreate it once the removal completes")]
     ServiceRemoving {
         /// The service.
         service: String,
     },
-    /// A network can't be as it is asked for.
+    /// A network cannot be created as specified.
     #[error(transparent)]
     Addresses(#[from] NetworkError),
-    /// A network that is none.
+    /// A network lookup failed.
     #[error(transparent)]
     Network(#[from] LookupError),
-    /// Somebody else has changed the service.
+    /// The service was modified concurrently.
     #[error(
-        "service {service} was changed by somebody else since you have read it; look at it and try \
-         again"
+        "service {service} was modified concurrently; inspect it and try again"
     )]
     Stale {
         /// The service.
         service: String,
     },
-    /// A revision that is not kept.
-    #[error("service {service} has no revision {revision}; there are {}", list(kept))]
+    /// The requested revision does not exist or is no longer retained.
+    #[error("service {service} has no revision {revision}; available revisions: {}", list(kept))]
     Revision {
         /// The service.
         service: String,
-        /// As asked for.
+        /// The requested revision.
         revision: u64,
-        /// Those that are kept.
+        /// The available revisions.
         kept: Vec<u64>,
     },
-    /// There was never another.
-    #[error("service {service} has no earlier revision to go back to")]
+    /// The service has no earlier revision.
+    #[error("service {service} has no earlier revision to roll back to")]
     OnlyRevision {
         /// The service.
         service: String,
     },
-    /// Only replicated services have a number to change.
-    #[error("service {service} is not replicated, it can't be scaled")]
+    /// Only replicated services can be scaled.
+    #[error("service {service} is not replicated and cannot be scaled")]
     NotReplicated {
         /// The service.
         service: String,

@@ -1,5 +1,5 @@
-//! Labels that tools of Docker's find a stack's things by, as `docker stack deploy` and `docker compose` put them on what
-//! they make.
+//! Adds the labels that Docker tools use to find a stack's objects, as `docker stack deploy` and
+//! `docker compose` do.
 
 use std::collections::BTreeSet;
 
@@ -7,14 +7,15 @@ use shoal_proto::v1::{Mount, PayloadKind, StackSpec};
 
 const LABELS: [&str; 2] = ["com.docker.stack.namespace", "com.docker.compose.project"];
 
-/// The stack with its name on all that it makes. What was made elsewhere stays as it is.
+/// Labels every object that the stack creates with the stack name. External objects are left
+/// unchanged.
 pub(super) fn with_stack(mut stack: StackSpec) -> StackSpec {
     let name = stack.name.clone();
     let own = || LABELS.map(|label| (label.to_owned(), name.clone()));
     let networks = stack.networks.iter_mut().filter(|network| !network.external);
     networks.filter_map(|network| network.spec.as_mut()).for_each(|spec| spec.labels.extend(own()));
     let payloads = stack.payloads.iter_mut().filter(|payload| !payload.external);
-    // Files of a project are one payload for all stacks that bring the same.
+    // Identical project files are shared between stacks, so they are not labeled.
     let payloads = payloads.filter_map(|payload| payload.spec.as_mut());
     payloads
         .filter(|spec| spec.kind() != PayloadKind::Files)
@@ -29,7 +30,7 @@ pub(super) fn with_stack(mut stack: StackSpec) -> StackSpec {
         let container = spec.task.as_mut().and_then(|task| task.container.as_mut());
         let Some(container) = container else { continue };
         container.labels.extend(own());
-        // Nodes make volumes by what the mounts say.
+        // Nodes create volumes from the options in the mounts.
         let is_own = |mount: &&mut Mount| volumes.contains(&mount.source);
         let mounts = container.mounts.iter_mut().filter(is_own);
         let options = mounts.filter_map(|mount| mount.volume.as_mut());
@@ -52,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_a_stack_makes_has_its_name() {
+    fn labels_all_objects_owned_by_stack() {
         let mut spec = stack_spec("app", &["web"]);
         spec.networks.push(spec.networks[0].clone());
         spec.networks[1].external = true;

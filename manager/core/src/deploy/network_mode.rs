@@ -1,5 +1,5 @@
-//! Services without a network of the cluster's: on their node's own (`host`), or on none at all. Both are
-//! asked for as networks, as in Swarm, or by `network_mode`, as in compose files.
+//! Handles the `host` and `none` network modes of services. They can be requested as networks, as
+//! in Swarm, or with `network_mode`, as in compose files.
 
 use shoal_proto::spec::colocation::OF_SERVICE;
 use shoal_proto::v1::ServiceSpec;
@@ -7,13 +7,14 @@ use shoal_proto::v1::ServiceSpec;
 use super::validate::{SpecError, broken};
 use crate::store::Store;
 
-/// What there is beside networks.
+/// Network modes that can be specified in place of a network.
 const MODES: [&str; 2] = ["host", "none"];
 
-/// Makes a network mode of what stands for one among the networks.
+/// Converts a `host` or `none` network attachment into a network mode and validates the mode.
 ///
 /// # Errors
-/// It does not go with the rest of the spec.
+///
+/// Returns an error if the mode is unknown or is combined with other networks or published ports.
 pub(super) fn settle(
     spec: &mut ServiceSpec,
     mode_of: impl Fn(&str) -> Option<&'static str>,
@@ -23,7 +24,7 @@ pub(super) fn settle(
     let asked = task.networks.iter().find_map(|attached| mode_of(&attached.network_id));
     if let Some(mode) = asked {
         if task.networks.len() > 1 {
-            return Err(broken(&object, format!("the network {mode} excludes all others")));
+            return Err(broken(&object, format!("network {mode} cannot be combined with other networks")));
         }
         task.networks.clear();
         mode.clone_into(&mut task.container.get_or_insert_default().network_mode);
@@ -35,27 +36,27 @@ pub(super) fn settle(
     let is_shared = mode.starts_with(OF_SERVICE);
     if !MODES.contains(&mode) && !is_shared {
         let known = MODES.join(", ");
-        let rule = format!("network mode {mode:?} is unknown; there are {known} and service:NAME");
+        let rule = format!("network mode {mode:?} is unknown; valid values: {known} and service:NAME");
         return Err(broken(&object, rule));
     }
     if !task.networks.is_empty() {
-        return Err(broken(&object, format!("the network {mode} excludes all others")));
+        return Err(broken(&object, format!("network {mode} cannot be combined with other networks")));
     }
     if !spec.ports.is_empty() {
         let why = match mode {
-            "host" => "what it listens on is open on its node by itself",
-            _ if is_shared => "publish them with that service",
-            _ => "nobody reaches it",
+            "host" => "the container listens directly on the node's ports",
+            _ if is_shared => "publish them on that service instead",
+            _ => "the container is not reachable",
         };
         return Err(broken(
             &object,
-            format!("no ports are published with the network {mode}: {why}"),
+            format!("cannot publish ports with network mode {mode}: {why}"),
         ));
     }
     Ok(())
 }
 
-/// The network mode that an external network stands for, as in Swarm.
+/// Returns the network mode that the external network `name` stands for, as in Swarm.
 pub(super) fn mode_of(store: &Store, name: &str) -> Option<&'static str> {
     let mode = MODES.into_iter().find(|mode| *mode == name)?;
     store.network_by_name(name).is_none().then_some(mode)

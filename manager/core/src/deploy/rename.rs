@@ -1,6 +1,6 @@
-//! Services that a file calls otherwise than before. They stay what they are, under another name: their tasks are
-//! replaced as by any other update, which stops none before the next is ready, and hands over ports, addresses
-//! and files.
+//! Detects services that were renamed in a compose file. A renamed service keeps its identity and
+//! gets a normal rolling update, so old tasks run until their replacements are ready, and ports,
+//! addresses and storage carry over.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,22 +12,22 @@ use shoal_proto::v1::{ContainerSpec, Mount, MountType, PortSpec, ServiceSpec, Ta
 use super::validate;
 use crate::store::{Service, Store, container_name};
 
-/// Services as they are so far, by the names that they get.
+/// Existing services, keyed by their new names.
 pub(super) type Renamed<'a> = BTreeMap<String, &'a Arc<Service>>;
 
-/// What tells that a service of another name is the same one, the better reason last. Its image is the same in
-/// any case: what another program has written is nothing that it could go on with.
+/// Evidence that a new service is a renamed old service, from weakest to strongest. The image
+/// repository must always match, because a different application could not use the old data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Likeness {
-    /// Both write to a volume or folder.
+    /// Both write to the same volume or host directory.
     Files,
-    /// Both want what one alone can have: a published port, a name of the container.
+    /// Both use the same published port or container name.
     Claim,
-    /// Nothing but the name is another.
+    /// The task specs differ only in their network aliases.
     Task,
 }
 
-/// Finds those that `specs` has under new names, out of the services that are to go.
+/// Matches the new services in `specs` against the services in `gone` to find renames.
 pub(super) fn successors<'a>(
     store: &'a Store,
     specs: &[ServiceSpec],
@@ -72,24 +72,24 @@ fn likeness(old: &Service, new: &ServiceSpec) -> Option<Likeness> {
     }
 }
 
-/// An image's name without tag and digest.
+/// Returns the image name without its tag and digest.
 fn repository(image: &str) -> &str {
     let name = image.split_once('@').map_or(image, |(name, _)| name);
     match name.rsplit_once(':') {
-        // Else it is a registry's port.
+        // A colon before a slash introduces a registry port, not a tag.
         Some((name, tag)) if !tag.contains('/') => name,
         _ => name,
     }
 }
 
-/// A task without the names that it has on its networks, of which the first is its service's.
+/// Returns the task spec without its network aliases, which include the service name.
 fn unnamed(task: &TaskSpec) -> TaskSpec {
     let mut task = task.clone();
     task.networks.iter_mut().for_each(|attached| attached.aliases.clear());
     task
 }
 
-/// Volumes with a name and folders of the host's that it may write to.
+/// Returns the named volumes and host paths that the container mounts writable.
 fn written(container: &ContainerSpec) -> impl Iterator<Item = &str> {
     let has_files = |mount: &&Mount| matches!(mount.r#type(), MountType::Volume | MountType::Bind);
     let mounts = container.mounts.iter().filter(|mount| !mount.read_only);
@@ -105,7 +105,8 @@ mod tests {
     use super::*;
     use crate::testing::{Cluster, declared, port, stack_spec};
 
-    /// With these services, each of its own image, writing to a volume and publishing a port.
+    /// Builds a stack from (name, image, published port) tuples. Each service mounts a volume named
+    /// after its image.
     fn stack(services: &[(&str, &str, u32)]) -> StackSpec {
         let names: Vec<&str> = services.iter().map(|(name, ..)| *name).collect();
         let mut spec = stack_spec("app", &names);
@@ -130,14 +131,14 @@ mod tests {
     }
 
     #[test]
-    fn a_service_of_another_name_is_the_same_one() {
+    fn renamed_service_keeps_identity() {
         let mut cluster = Cluster::default();
         let before =
             stack(&[("web", "site:1", 8080), ("db", "reg:5000/pg:16", 0), ("job", "x", 0)]);
         assert_eq!(deploy(&mut cluster, &before), []);
         let id = |cluster: &Cluster, name: &str| cluster.store.service_by_name(name).unwrap().id;
         let old = ["app_web", "app_db"].map(|name| id(&cluster, name));
-        // Its port and tag alone are the same, its volume and image; of the last, nothing.
+        // `front` matches by port, `sql` matches by volume, and `y` matches nothing.
         let mut after =
             stack(&[("front", "site:2", 8080), ("sql", "reg:5000/pg:17", 0), ("y", "y", 0)]);
         let renamed = deploy(&mut cluster, &after);
@@ -150,7 +151,7 @@ mod tests {
         assert!(cluster.store.service_by_name("app_web").is_none());
         assert!(cluster.store.service_by_name("app_job").unwrap().removing);
 
-        // It goes back to its older image and not to its older name.
+        // A rollback restores the old image but not the old name.
         let front = Arc::clone(front);
         let back = cluster.commit(|store, context, changes| {
             roll_back_service(store, &front, 0, context, changes)
@@ -160,14 +161,14 @@ mod tests {
         assert_eq!(front.task_spec().container.as_ref().unwrap().image, "site:1");
         assert_eq!(front.task_spec().networks[0].aliases, ["front"]);
 
-        // Whoever is there already is nobody's successor.
+        // An existing service is never a rename target.
         after.services.retain(|service| service.name != "sql");
         assert_eq!(deploy(&mut cluster, &after), []);
         assert!(cluster.store.service_by_name("app_sql").unwrap().removing);
     }
 
     #[test]
-    fn of_several_the_likest_is_taken() {
+    fn picks_closest_match() {
         let mut cluster = Cluster::default();
         deploy(&mut cluster, &stack(&[("a", "x:1", 0), ("b", "x:1", 8080)]));
         let renamed = deploy(&mut cluster, &stack(&[("c", "x:2", 8080), ("d", "x:1", 0)]));

@@ -1,5 +1,6 @@
-//! `restart: true` of a dependency: whoever gives the service there another spec gives new tasks to those that
-//! depend on it so, in the same change (compose specification, "depends_on"). A restart by itself does not count.
+//! Implements `restart: true` on dependencies (compose specification, "depends_on"). Updating a
+//! service's spec replaces the tasks of such dependents in the same change. Automatic task restarts
+//! do not.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +11,8 @@ use crate::context::Context;
 use crate::revision;
 use crate::store::{Changes, Service, Store};
 
-/// Asks for new tasks of the services of a stack whose dependencies get others. Those that are `renamed` get
-/// some in any case.
+/// Forces an update of the services in `specs` whose dependencies get new tasks. Services in
+/// `renamed` always get new tasks.
 pub(super) fn within(
     store: &Store,
     specs: &mut [ServiceSpec],
@@ -28,7 +29,7 @@ pub(super) fn within(
     };
     let mut renewed: BTreeSet<String> =
         specs.iter().filter(is_renewed).map(|spec| spec.name.clone()).collect();
-    // Theirs may have others that depend on them.
+    // Propagate to transitive dependents.
     while let Some(spec) = specs
         .iter_mut()
         .find(|spec| follows(spec, &renewed) && store.service_by_name(&spec.name).is_some())
@@ -38,7 +39,8 @@ pub(super) fn within(
     }
 }
 
-/// Gives new tasks to all that depend so on a service that has got another spec by itself.
+/// Forces an update of all transitive `restart: true` dependents of an individually updated
+/// service.
 pub(super) fn dependents(
     store: &Store,
     of: &Service,
@@ -59,8 +61,8 @@ pub(super) fn dependents(
     }
 }
 
-/// Whether it has to have new tasks for one of those, and has not yet. A job has done its work; who shares a
-/// namespace with one of them is made anew with it in any case.
+/// Returns whether `spec` still needs a forced update because of a dependency in `renewed`. Jobs
+/// are not rerun, and services that share the dependency's namespaces are replaced anyway.
 fn follows(spec: &ServiceSpec, renewed: &BTreeSet<String>) -> bool {
     let shared = spec.task.as_ref().map(TaskSpec::namespaces_of).unwrap_or_default();
     let is_asked = spec.depends_on.iter().any(|dependency| {

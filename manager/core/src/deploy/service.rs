@@ -1,4 +1,4 @@
-//! Services one by one.
+//! Operations on individual services.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::payload;
 use crate::revision;
 use crate::store::{Changes, Network, Service, Store};
 
-/// Puts ids where a spec that is of no stack has names.
+/// Resolves the network, secret and config names in a service spec to IDs.
 fn resolve_names(
     store: &Store,
     spec: &mut ServiceSpec,
@@ -39,7 +39,7 @@ fn resolve_names(
     Ok(payload::resolve(store, spec)?)
 }
 
-/// Where services are that name no network; made for the first.
+/// Returns the default network for services that specify none, creating it on first use.
 fn default_network(store: &Store, context: &mut Context<'_>, changes: &mut Changes) -> NetworkId {
     if let Some(network) = store.network_by_name(allocator::SHARED) {
         return network.id;
@@ -51,10 +51,11 @@ fn default_network(store: &Store, context: &mut Context<'_>, changes: &mut Chang
     id
 }
 
-/// States the change that makes a service of no stack.
+/// Records the changes that create a service outside any stack.
 ///
 /// # Errors
-/// A spec that is wrong in itself, or that collides with what the cluster has.
+///
+/// Returns an error if the spec is invalid or conflicts with existing objects.
 pub fn create_service(
     store: &Store,
     mut spec: ServiceSpec,
@@ -77,11 +78,12 @@ pub fn create_service(
     Ok(id)
 }
 
-/// States the change that gives a service another spec. One that was paused goes on.
+/// Records the changes that update a service's spec. Resumes a paused update.
 ///
 /// # Errors
-/// A spec that is wrong in itself, or that collides with what the cluster has; `version` is not 0 and
-/// not the service's.
+///
+/// Returns an error if the spec is invalid or conflicts with existing objects, or if `version` is
+/// neither 0 nor the service's current version.
 pub fn update_service(
     store: &Store,
     service: &Service,
@@ -110,11 +112,13 @@ pub fn update_service(
     Ok(())
 }
 
-/// States the change that makes a service what it was at a revision; 0: at the one before. Returns
-/// which one.
+/// Records the changes that roll a service back to revision `number`, or to the previous revision
+/// if it is 0. Returns the restored revision number.
 ///
 /// # Errors
-/// There is no such revision.
+///
+/// Returns an error if the revision does not exist, its ports or container name are in use, or the
+/// service is being removed.
 pub fn roll_back_service(
     store: &Store,
     service: &Service,
@@ -138,7 +142,7 @@ pub fn roll_back_service(
             })?
         }
     };
-    let new = revision::back_to(store, service, revision, "asked for", context);
+    let new = revision::back_to(store, service, revision, "requested by user", context);
     check_claims(store, &new.service.spec)?;
     if new.service.spec_version != service.spec_version {
         restart::dependents(store, service, context, changes);
@@ -147,11 +151,11 @@ pub fn roll_back_service(
     Ok(revision.id.number)
 }
 
-/// States the changes that give a service that many replicas, or a replicated job as many tasks that
-/// are to end well.
+/// Records the change that sets a service's replica count or a replicated job's completion count.
 ///
 /// # Errors
-/// The service has no number of replicas, or the number is over what a service can have.
+///
+/// Returns an error if the service is not replicated or the count is out of range.
 pub fn scale_service(
     service: &Service,
     replicas: u64,
@@ -174,7 +178,7 @@ pub fn scale_service(
     }
     if *service.spec != spec {
         let mut service = Service { spec: Arc::new(spec), ..service.clone() };
-        // Whether it is over is for the job's loop to say again.
+        // The job orchestrator must reevaluate whether the job has finished.
         service.job.ended_at = None;
         service.job.message.clear();
         changes.update(context, service);
@@ -182,7 +186,7 @@ pub fn scale_service(
     Ok(())
 }
 
-/// States the changes that take a service away.
+/// Marks a service for removal.
 pub fn remove_service(service: &Service, context: &Context<'_>, changes: &mut Changes) {
     if !service.removing {
         changes.update(context, service.leaving());

@@ -1,12 +1,12 @@
-//! Where in a compose file a refusal comes from, for whoever has the file to show the line.
+//! Maps deploy errors to compose file keys, so that the client can show the offending line.
 
 use shoal_proto::v1::{PayloadSpec, StackSpec};
 
 use super::DeployError;
 
 impl DeployError {
-    /// The keys on the way to it, as in `services/web/ports`; none where all of the file is meant, or
-    /// nothing in it.
+    /// Returns the key path that caused the error, such as `services/web/ports`, or `None` if no
+    /// specific key is responsible.
     #[must_use]
     pub fn place(&self, stack: &StackSpec) -> Option<String> {
         let service = |name: &str| {

@@ -1,4 +1,4 @@
-//! Stacks: all that a file declares, in one change.
+//! Deploys and removes stacks, each as one atomic change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::payload;
 use crate::revision;
 use crate::store::{Changes, Meta, Network, Service, Stack, Store, Task, container_name};
 
-/// What a deploy did, by full names of services.
+/// The result of a stack deployment. Services are listed by full name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Deployed {
     /// The stack.
@@ -28,19 +28,20 @@ pub struct Deployed {
     pub updated: Vec<String>,
     /// Services that the spec no longer has.
     pub removed: Vec<String>,
-    /// Services that the spec does not have, and that stay: they may have come from elsewhere.
+    /// Services missing from the spec that were kept because they may come from another source.
     pub left: Vec<String>,
-    /// Services that the spec has under another name: the old one and the new.
+    /// Renamed services, as (old name, new name).
     pub renamed: Vec<(String, String)>,
 }
 
-/// States the changes that make the stack what the spec says.
+/// Records the changes that create a stack or update it to match `spec`.
 ///
-/// Services that it does not have go when they have come from the same source, or with `prune`. Two projects
-/// whose folders are called the same have one stack's name between them, and neither is to take the other's away.
+/// Services missing from the spec are removed only if they were deployed from the same source or
+/// `prune` is set. Projects in directories of the same name share a stack name and must not remove
+/// each other's services.
 ///
 /// # Errors
-/// A spec that is wrong in itself, or that collides with what the cluster has.
+/// Returns an error if the spec is invalid or conflicts with existing objects.
 pub fn deploy_stack(
     store: &Store,
     spec: StackSpec,
@@ -67,7 +68,7 @@ pub fn deploy_stack(
     let mut deployed = pass.services(&networks, &payloads)?;
     deployed.stack = Some(stack);
     let mut spec = spec;
-    // They are objects of their own.
+    // Payload data is stored in separate objects.
     spec.payloads.iter_mut().for_each(|declared| declared.data.clear());
     match old {
         None => changes.create(
@@ -88,14 +89,15 @@ pub fn deploy_stack(
     Ok(deployed)
 }
 
-/// Also where its profile is not asked for, as in Compose: the file has it.
+/// Returns whether the spec declares the service. As in Compose, services with inactive profiles
+/// count as declared.
 fn declares(spec: &StackSpec, service: &Service) -> bool {
     let mut declared = spec.services.iter().filter_map(|declared| declared.spec.as_ref());
     declared.any(|spec| spec.name == service.spec.name)
         || spec.inactive.contains(&service.spec.name)
 }
 
-/// Whether a service came with the last deploy, and that from the same source as this one.
+/// Returns whether the previous deployment declared the service and had the same source as `new`.
 fn was_in(old: &Stack, new: &StackSpec, service: &Service) -> bool {
     !new.source.is_empty() && old.spec.source == new.source && declares(&old.spec, service)
 }
@@ -104,14 +106,14 @@ struct StackPass<'a, 'c, 'r> {
     store: &'a Store,
     spec: &'a StackSpec,
     stack: StackId,
-    /// Services of the stack that are to go.
+    /// Services of the stack that this deployment removes.
     gone: BTreeSet<ServiceId>,
     context: &'c mut Context<'r>,
     changes: &'c mut Changes,
 }
 
 impl StackPass<'_, '_, '_> {
-    /// Makes the networks that are missing; returns the id for each key of the compose file.
+    /// Creates or updates the stack's networks. Returns their IDs by compose file key.
     fn networks(&mut self) -> Result<BTreeMap<String, NetworkId>, DeployError> {
         let mut ids = BTreeMap::new();
         let mut own: BTreeMap<String, &str> = BTreeMap::new();
@@ -152,7 +154,7 @@ impl StackPass<'_, '_, '_> {
         Ok(ids)
     }
 
-    /// The ranges of a network in use stay as they are: tasks hold addresses of them.
+    /// Updates a network's spec. Its subnets are kept, because tasks hold addresses in them.
     fn update_network(&mut self, network: &Network, spec: shoal_proto::v1::NetworkSpec) {
         if *network.spec != spec {
             let network = Network { spec: Arc::new(spec), ..network.clone() };
@@ -160,8 +162,8 @@ impl StackPass<'_, '_, '_> {
         }
     }
 
-    /// Makes the versions of secrets and configs that are missing; returns the id for each key of the
-    /// compose file.
+    /// Creates new versions of secrets and configs as needed. Returns their IDs by compose file
+    /// key.
     fn payloads(&mut self) -> Result<Payloads, DeployError> {
         let mut ids = Payloads::new();
         let mut own = BTreeMap::new();
@@ -185,7 +187,7 @@ impl StackPass<'_, '_, '_> {
                 None if declared.external => {
                     return Err(DeployError::ExternalPayload { kind, name });
                 }
-                // Whatever stack has brought them, they are the same.
+                // Project files are content-addressed and shared between stacks.
                 Some(newest) if kind == PayloadKind::Files => newest.id,
                 Some(newest) if newest.stack != Some(self.stack) => {
                     let (kind, stack) = (payload_word(kind), self.spec.name.clone());
@@ -258,7 +260,8 @@ impl StackPass<'_, '_, '_> {
                         revision::with_spec(self.store, old, spec, "deployed", self.context);
                     if new.service == **old && !old.is_job() {
                         orchestrator::try_again(self.store, old, self.context, self.changes);
-                        // What has run and ended would cost one more good task with each deploy.
+                        // Do not resume an update whose new tasks have crashed: each redeploy would
+                        // replace another healthy task.
                         let has_ended = |task: &Arc<Task>| {
                             task.spec_version == old.spec_version
                                 && task.had_container()
@@ -295,7 +298,7 @@ impl StackPass<'_, '_, '_> {
         Ok(deployed)
     }
 
-    /// Whether the service is of this stack, and its container has another name after this deploy.
+    /// Returns whether this deployment removes `owner` or changes its container name.
     fn calls_it_otherwise(&self, owner: &Service) -> bool {
         let declared = self.spec.services.iter().filter_map(|declared| declared.spec.as_ref());
         let next = declared.into_iter().find(|spec| spec.name == owner.spec.name);
@@ -304,7 +307,7 @@ impl StackPass<'_, '_, '_> {
                 && next.is_some_and(|next| container_name(next) != owner.container_name())
     }
 
-    /// Whether the port's owner is of this stack, and the same deploy moves it off the port or takes it away.
+    /// Returns whether this deployment frees the port by changing or removing its owner.
     fn gives_up(&self, clash: &PortClash) -> bool {
         let owner = self.store.service_by_name(&clash.owner);
         let Some(owner) = owner.filter(|owner| owner.stack == Some(self.stack)) else {
@@ -321,7 +324,7 @@ impl StackPass<'_, '_, '_> {
     }
 }
 
-/// Puts network ids where the compose file's keys stand.
+/// Replaces compose file network keys with network IDs.
 fn resolve(mut spec: ServiceSpec, networks: &BTreeMap<String, NetworkId>) -> ServiceSpec {
     if let Some(task) = &mut spec.task {
         for attached in &mut task.networks {
@@ -334,8 +337,8 @@ fn resolve(mut spec: ServiceSpec, networks: &BTreeMap<String, NetworkId>) -> Ser
     spec
 }
 
-/// How often somebody has asked for new tasks of the same spec is in no file: a deploy does not take it
-/// back, which would replace them once more.
+/// Carries over the `force_update` counter. It is not part of the compose file, and resetting it
+/// would replace the tasks again.
 fn keep_forced(spec: &mut ServiceSpec, old: &Service) {
     let forced = old.spec.task.as_ref().map_or(0, |task| task.force_update);
     if let Some(task) = &mut spec.task {
@@ -343,7 +346,7 @@ fn keep_forced(spec: &mut ServiceSpec, old: &Service) {
     }
 }
 
-/// Ids of secrets and configs, and their full names, by keys of the compose file.
+/// IDs and full names of secrets and configs, by kind and compose file key.
 type Payloads = BTreeMap<(PayloadKind, String), (PayloadId, String)>;
 
 fn payload_word(kind: PayloadKind) -> &'static str {
@@ -356,7 +359,7 @@ fn payload_word(kind: PayloadKind) -> &'static str {
     }
 }
 
-/// States the changes that take a stack away.
+/// Marks a stack for removal.
 pub fn remove_stack(stack: &Stack, context: &Context<'_>, changes: &mut Changes) {
     if !stack.removing {
         changes.update(context, Stack { removing: true, ..stack.clone() });

@@ -1,4 +1,4 @@
-//! What a deploy does to the store, and what it refuses.
+//! Tests for the store changes and validation errors of deployments.
 
 use shoal_proto::v1::{
     AddressPair, Affinity, ContainerLimits, ContainerSpec, GenericReservation, Mount, MountType,
@@ -31,7 +31,7 @@ fn propose(
     })
 }
 
-/// Deploys when nothing stands against it.
+/// Deploys the stack and commits the changes on success.
 fn deploy(cluster: &mut Cluster, spec: &StackSpec) -> Result<Deployed, DeployError> {
     let (deployed, changes) = propose(cluster, spec);
     if deployed.is_ok() {
@@ -41,11 +41,11 @@ fn deploy(cluster: &mut Cluster, spec: &StackSpec) -> Result<Deployed, DeployErr
 }
 
 fn service_of<'a>(cluster: &'a Cluster, name: &str) -> &'a Service {
-    cluster.store.service_by_name(name).expect("the service is there")
+    cluster.store.service_by_name(name).expect("the service exists")
 }
 
 fn stack_of<'a>(cluster: &'a Cluster, name: &str) -> &'a Stack {
-    cluster.store.stack_by_name(name).expect("the stack is there")
+    cluster.store.stack_by_name(name).expect("the stack exists")
 }
 
 fn allocate(store: &Store, context: &mut Context<'_>, changes: &mut Changes) {
@@ -55,7 +55,7 @@ fn allocate(store: &Store, context: &mut Context<'_>, changes: &mut Changes) {
 }
 
 #[test]
-fn a_deploy_is_one_change_of_everything_it_needs() {
+fn deploy_creates_all_objects_atomically() {
     let mut cluster = Cluster::default();
     let (deployed, changes) = propose(&mut cluster, &stack_spec("app", &["web", "db"]));
     let deployed = deployed.unwrap();
@@ -66,7 +66,7 @@ fn a_deploy_is_one_change_of_everything_it_needs() {
 
     let stack = stack_of(&cluster, "app");
     assert_eq!((deployed.stack, stack.revision), (Some(stack.id), 1));
-    let net = cluster.store.network_by_name("app_net").expect("the network is there");
+    let net = cluster.store.network_by_name("app_net").expect("the network exists");
     assert_eq!(net.stack, Some(stack.id));
     for (name, short_name) in [("app_web", "web"), ("app_db", "db")] {
         let service = service_of(&cluster, name);
@@ -77,7 +77,7 @@ fn a_deploy_is_one_change_of_everything_it_needs() {
 }
 
 #[test]
-fn a_second_deploy_of_the_same_spec_only_counts_a_revision() {
+fn unchanged_deploy_only_increments_revision() {
     let mut cluster = Cluster::default();
     let spec = stack_spec("app", &["web", "db"]);
     deploy(&mut cluster, &spec).unwrap();
@@ -92,7 +92,7 @@ fn a_second_deploy_of_the_same_spec_only_counts_a_revision() {
 type Edit = fn(&mut StackSpec);
 
 #[test]
-fn only_what_tasks_are_made_of_makes_new_tasks() {
+fn only_task_changes_increment_spec_version() {
     let edits: [(&str, u64, Edit); 6] = [
         ("image", 2, |spec| {
             let task = declared(spec, "web").task.as_mut().unwrap();
@@ -105,7 +105,7 @@ fn only_what_tasks_are_made_of_makes_new_tasks() {
         ("replicas", 1, |spec| declared(spec, "web").mode = service_spec("", 5).mode),
         ("port", 1, |spec| declared(spec, "web").ports.push(port(8080))),
         ("host port", 1, |spec| declared(spec, "web").ports.push(host_port(8080))),
-        ("port of each task", 2, |spec| declared(spec, "web").ports.push(host_port(0))),
+        ("dynamic host port", 2, |spec| declared(spec, "web").ports.push(host_port(0))),
     ];
     for (what, spec_version, edit) in edits {
         let mut cluster = Cluster::default();
@@ -123,7 +123,7 @@ fn only_what_tasks_are_made_of_makes_new_tasks() {
 }
 
 #[test]
-fn a_deploy_does_not_take_back_that_new_tasks_were_asked_for() {
+fn deploy_preserves_force_update_counter() {
     let mut cluster = Cluster::default();
     let spec = stack_spec("app", &["web"]);
     deploy(&mut cluster, &spec).unwrap();
@@ -145,7 +145,7 @@ fn a_deploy_does_not_take_back_that_new_tasks_were_asked_for() {
 }
 
 #[test]
-fn a_project_of_the_same_name_takes_nothing_away_that_is_not_its_own() {
+fn deploy_keeps_services_from_other_sources() {
     let mut cluster = Cluster::default();
     let mut deploy = |source: &str, services: &[&str], prune| {
         let spec = StackSpec { source: source.to_owned(), ..stack_spec("app", services) };
@@ -157,15 +157,16 @@ fn a_project_of_the_same_name_takes_nothing_away_that_is_not_its_own() {
     };
     let names = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect::<Vec<_>>();
     deploy("a:/one/app.yml", &["web", "db"], false);
-    // The same file without one of its services.
+    // Redeploy the same file with one service removed.
     let dropped = deploy("a:/one/app.yml", &["web"], false);
     assert_eq!(dropped, (names(&["app_db"]), names(&[])));
-    // Another folder's, twice: what it has never had is not dropped by it.
+    // A file from another directory never removes services that it did not declare, even when
+    // deployed twice.
     for _ in 0..2 {
         let other = deploy("a:/two/app.yml", &["api"], false);
         assert_eq!(other, (names(&[]), names(&["app_web"])));
     }
-    // Whatever comes through a pipe may come from anywhere.
+    // A spec read from a pipe has no known source.
     for _ in 0..2 {
         assert_eq!(deploy("", &["web"], false), (names(&[]), names(&["app_api"])));
     }
@@ -173,20 +174,20 @@ fn a_project_of_the_same_name_takes_nothing_away_that_is_not_its_own() {
 }
 
 #[test]
-fn a_service_whose_profile_is_off_stays_as_it_is() {
+fn service_with_inactive_profile_is_unchanged() {
     let mut cluster = Cluster::default();
     deploy(&mut cluster, &stack_spec("app", &["web", "debug"])).unwrap();
     let inactive = vec!["app_debug".to_owned()];
     let without = StackSpec { inactive, ..stack_spec("app", &["web"]) };
     let deployed = deploy(&mut cluster, &without).unwrap();
     assert_eq!((deployed.removed.len(), deployed.left.len()), (0, 0), "{deployed:?}");
-    // Once the file has it no more, it goes.
+    // The service is removed once the file no longer declares it.
     let dropped = deploy(&mut cluster, &stack_spec("app", &["web"])).unwrap();
     assert_eq!(dropped.removed, ["app_debug"]);
 }
 
 #[test]
-fn a_service_that_is_no_longer_declared_goes_and_can_come_back() {
+fn undeclared_service_is_removed_and_can_be_restored() {
     let mut cluster = Cluster::default();
     let both = stack_spec("app", &["web", "db"]);
     deploy(&mut cluster, &both).unwrap();
@@ -195,7 +196,7 @@ fn a_service_that_is_no_longer_declared_goes_and_can_come_back() {
     assert!(service_of(&cluster, "app_db").removing && !service_of(&cluster, "app_web").removing);
 
     let again = deploy(&mut cluster, &stack_spec("app", &["web"])).unwrap();
-    assert_eq!(again.removed.len(), 0, "it is on its way already");
+    assert_eq!(again.removed.len(), 0, "the service is already being removed");
     let back = deploy(&mut cluster, &both).unwrap();
     assert_eq!(back.updated, ["app_db"]);
     assert!(!service_of(&cluster, "app_db").removing);
@@ -204,16 +205,17 @@ fn a_service_that_is_no_longer_declared_goes_and_can_come_back() {
 type Hindrance = fn(&mut Cluster, &mut StackSpec);
 
 #[test]
-fn what_belongs_to_others_is_refused() {
+fn rejects_conflicts_with_existing_objects() {
     let cases: [(&str, Hindrance); 6] = [
-        ("the service name app_web is taken by one that is not of stack app", |cluster, _| {
+        ("the service name app_web is already in use outside stack app", |cluster, _| {
             cluster.put(service(1, "app_web", 1));
         }),
-        ("the network name app_net is taken by one that is not of stack app", |cluster, _| {
+        ("the network name app_net is already in use outside stack app", |cluster, _| {
             cluster.put(network(1, "app_net", ""));
         }),
         (
-            "network app_net is declared external and does not exist; make it with \"ctl network create app_net\"",
+            "network app_net is declared external and does not exist; create it with \"ctl \
+             network create app_net\"",
             |_, spec| {
                 spec.networks[0].external = true;
             },
@@ -231,7 +233,7 @@ fn what_belongs_to_others_is_refused() {
         ("stack app is being removed; deploy it again when it is gone", |cluster, _| {
             cluster.put(Stack { removing: true, ..stack(1, "app") });
         }),
-        ("stack \"app\": it has no services", |_, spec| spec.services.clear()),
+        ("stack \"app\": no services are defined", |_, spec| spec.services.clear()),
     ];
     for (message, hinder) in cases {
         let mut cluster = Cluster::default();
@@ -248,20 +250,20 @@ fn reserve(spec: &mut StackSpec, kind: &str, count: u64) {
 }
 
 #[test]
-fn a_spec_that_breaks_a_rule_is_refused_with_the_rule() {
+fn rejects_invalid_specs() {
     let cases: [(&str, Edit); 19] = [
-        ("stack \"-app\": a name has up to 128", |spec| spec.name = "-app".to_owned()),
-        ("service \"app web\": a name has up to 128", |spec| {
+        ("stack \"-app\": invalid name: expected up to 128", |spec| spec.name = "-app".to_owned()),
+        ("service \"app web\": invalid name: expected up to 128", |spec| {
             declared(spec, "web").name = "app web".to_owned();
         }),
-        ("network \"\": a name has up to 128", |spec| spec.networks[0].spec = None),
+        ("network \"\": invalid name: expected up to 128", |spec| spec.networks[0].spec = None),
         ("network \"net\" is not declared", |spec| spec.networks.clear()),
-        ("service app_web: it is there twice", |spec| {
+        ("service app_web: defined twice in the stack", |spec| {
             let twice: StackService = spec.services[0].clone();
             spec.services.push(twice);
         }),
-        ("it names no image", |spec| declared(spec, "web").task = None),
-        ("100001 replicas are more than the 100000", |spec| {
+        ("no image is specified", |spec| declared(spec, "web").task = None),
+        ("100001 replicas exceed the limit of 100000", |spec| {
             declared(spec, "web").mode = service_spec("", 100_001).mode;
         }),
         ("constraint \"zone=eu\" has no operator", |spec| {
@@ -270,12 +272,12 @@ fn a_spec_that_breaks_a_rule_is_refused_with_the_rule() {
             declared(spec, "web").task.as_mut().unwrap().placement = Some(placement);
         }),
         ("a reservation of a generic resource has no kind", |spec| reserve(spec, "", 1)),
-        ("0 of generic resource gpu is no reservation", |spec| reserve(spec, "gpu", 0)),
+        ("cannot reserve 0 of generic resource gpu", |spec| reserve(spec, "gpu", 0)),
         ("generic resource gpu is reserved twice", |spec| {
             reserve(spec, "gpu", 1);
             reserve(spec, "gpu", 2);
         }),
-        ("volume \"../etc\": a name has up to", |spec| {
+        ("volume \"../etc\": invalid name: expected up to", |spec| {
             let mut mount = Mount { source: "../etc".to_owned(), ..Mount::default() };
             mount.set_type(MountType::Volume);
             let task = declared(spec, "web").task.as_mut().unwrap();
@@ -287,7 +289,7 @@ fn a_spec_that_breaks_a_rule_is_refused_with_the_rule() {
         ("port 8080/tcp is published twice", |spec| {
             declared(spec, "web").ports = vec![port(8080), port(8080)];
         }),
-        ("port 80/udp: proxy_protocol is for tcp alone", |spec| {
+        ("port 80/udp: proxy_protocol is only supported for tcp", |spec| {
             let protocol = PortProtocol::Udp.into();
             let begun = PortSpec { protocol, proxy_protocol: true, ..port(8080) };
             declared(spec, "web").ports = vec![begun];
@@ -307,7 +309,7 @@ fn a_spec_that_breaks_a_rule_is_refused_with_the_rule() {
             let name = "app_net".to_owned();
             spec.networks[0].spec = Some(NetworkSpec { name, subnet6, ..NetworkSpec::default() });
         }),
-        ("subnet6: ff02::/64 has multicast addresses in it", |spec| {
+        ("subnet6: subnet ff02::/64 includes multicast addresses", |spec| {
             let subnet6 = "ff02::/64".to_owned();
             let spec = spec.networks[0].spec.get_or_insert_default();
             (spec.enable_ipv6, spec.subnet6) = (true, subnet6);
@@ -350,9 +352,9 @@ fn run_at(spec: &mut StackSpec, cron: &str, time_zone: &str) {
 }
 
 #[test]
-fn what_could_never_be_is_refused_with_the_field() {
+fn rejects_unsatisfiable_settings_and_names_field() {
     let cases: [(&str, Edit); 27] = [
-        ("network \"app_net\": mtu: 100 is not from 576 to 65535", |spec| {
+        ("network \"app_net\": mtu: 100 must be between 576 and 65535", |spec| {
             spec.networks[0].spec.get_or_insert_default().mtu = 100;
         }),
         ("network \"app_net\": ip_range: \"x\" is not an IPv4 range", |spec| {
@@ -361,16 +363,16 @@ fn what_could_never_be_is_refused_with_the_field() {
         ("dns: \"dns.example\" is not an IP address", |spec| {
             edit_container(spec, |container| container.dns = vec!["dns.example".to_owned()]);
         }),
-        ("dns_search: \"a b\" is not one word", |spec| {
+        ("dns_search: \"a b\" must be a single word", |spec| {
             edit_container(spec, |container| container.dns_search = vec!["a b".to_owned()]);
         }),
-        ("pid mode \"container:web\" can't be had by a service", |spec| {
+        ("pid mode \"container:web\" is not supported for services", |spec| {
             edit_container(spec, |container| container.pid_mode = "container:web".to_owned());
         }),
-        ("no node ever meets both node.role==manager and node.role==worker", |spec| {
+        ("no node can satisfy both node.role==manager and node.role==worker", |spec| {
             constrain(spec, &["node.role==manager", "node.role==worker"]);
         }),
-        ("no node ever meets both node.role==manager and node.role != manager", |spec| {
+        ("no node can satisfy both node.role==manager and node.role != manager", |spec| {
             constrain(spec, &["node.role==manager", "node.role != manager"]);
         }),
         ("spread over \"zone\": unknown subject", |spec| {
@@ -387,7 +389,7 @@ fn what_could_never_be_is_refused_with_the_field() {
                 task.placement = Some(Placement { affinities, ..Placement::default() });
             });
         }),
-        ("memory: more is reserved than the limit lets it use", |spec| {
+        ("memory: the reservation must not exceed the limit", |spec| {
             edit_task(spec, |task| {
                 let limits = ContainerLimits { memory_bytes: 1, ..ContainerLimits::default() };
                 task.container.get_or_insert_default().limits = Some(limits);
@@ -397,11 +399,11 @@ fn what_could_never_be_is_refused_with_the_field() {
         ("update: the max failure ratio 1.5 is not between 0 and 1", |spec| {
             updated_so(spec, UpdateConfig { max_failure_ratio: 1.5, ..UpdateConfig::default() });
         }),
-        ("update: a progress deadline of 0 can't be met", |spec| {
+        ("update: the progress deadline must be greater than 0", |spec| {
             let progress_deadline = Some(shoal_proto::ProtoDuration::default());
             updated_so(spec, UpdateConfig { progress_deadline, ..UpdateConfig::default() });
         }),
-        ("update: a delay of more than a year ends nowhere", |spec| {
+        ("update: a delay of more than a year is not allowed", |spec| {
             let delay = shoal_proto::ProtoDuration { seconds: i64::MAX, nanos: 0 };
             updated_so(spec, UpdateConfig { delay: Some(delay), ..UpdateConfig::default() });
         }),
@@ -410,39 +412,39 @@ fn what_could_never_be_is_refused_with_the_field() {
             updated_so(spec, UpdateConfig { order, ..UpdateConfig::default() });
             edit_task(spec, |task| task.fenced = true);
         }),
-        ("rollback: its failure action can be pause or continue", |spec| {
+        ("rollback: the failure action must be pause or continue", |spec| {
             let failure_action = UpdateFailureAction::Rollback.into();
             declared(spec, "web").rollback =
                 Some(UpdateConfig { failure_action, ..UpdateConfig::default() });
         }),
-        ("schedule: only jobs are run again and again", |spec| {
+        ("schedule: only jobs can be scheduled", |spec| {
             let cron = "@daily".to_owned();
             declared(spec, "web").schedule = Some(Schedule { cron, ..Schedule::default() });
         }),
-        ("the schedule \"* * *\" can't be read", |spec| run_at(spec, "* * *", "")),
-        ("the schedule \"0 0 30 2 *\" never comes", |spec| run_at(spec, "0 0 30 2 *", "")),
+        ("invalid schedule \"* * *\"", |spec| run_at(spec, "* * *", "")),
+        ("the schedule \"0 0 30 2 *\" never matches a date", |spec| run_at(spec, "0 0 30 2 *", "")),
         ("the time zone \"Moon\" is unknown", |spec| run_at(spec, "@daily", "Moon")),
-        ("update: a job is not updated task by task", |spec| {
+        ("update: not supported for jobs", |spec| {
             run_at(spec, "@daily", "");
             updated_so(spec, UpdateConfig::default());
         }),
-        ("restart: max_attempts means nothing with the condition none", |spec| {
+        ("restart: max_attempts cannot be used with the condition none", |spec| {
             let condition = RestartCondition::None.into();
             let restart = RestartPolicy { condition, max_attempts: 3, ..RestartPolicy::default() };
             edit_task(spec, |task| task.restart = Some(restart));
         }),
-        ("a restart delay of more than 24 h holds a slot up for too long", |spec| {
+        ("a restart delay of more than 24 h is not allowed", |spec| {
             let delay = Some(shoal_proto::ProtoDuration { seconds: 86_401, nanos: 0 });
             let restart = RestartPolicy { delay, ..RestartPolicy::default() };
             edit_task(spec, |task| task.restart = Some(restart));
         }),
-        ("a stop grace period of more than 24 h holds a slot up for too long", |spec| {
+        ("a stop grace period of more than 24 h is not allowed", |spec| {
             let grace = shoal_proto::ProtoDuration { seconds: i64::MAX, nanos: 0 };
             edit_task(spec, |task| {
                 task.container.get_or_insert_default().stop_grace_period = Some(grace);
             });
         }),
-        ("a replicated job with 0 tasks has nothing to do", |spec| {
+        ("a replicated job must have at least 1 task", |spec| {
             run_at(spec, "@daily", "");
             let job = ReplicatedJobMode::default();
             let mode = Some(service_mode::Mode::ReplicatedJob(job));
@@ -452,12 +454,12 @@ fn what_could_never_be_is_refused_with_the_field() {
             let used = PayloadReference { payload_id: "key".to_owned(), ..Default::default() };
             edit_task(spec, |task| task.container.get_or_insert_default().payloads = vec![used]);
         }),
-        ("secret key can't be given in the variable KEY", |spec| {
+        ("secret key cannot be exposed in environment variable KEY", |spec| {
             let (name, env) = ("key".to_owned(), "KEY".to_owned());
             let used = PayloadReference { name, env, ..Default::default() };
             edit_task(spec, |task| task.container.get_or_insert_default().payloads = vec![used]);
         }),
-        ("/run/key is given twice", |spec| {
+        ("/run/key is used twice", |spec| {
             let (name, target) = ("key".to_owned(), "/run/key".to_owned());
             let used = PayloadReference { name, target, ..Default::default() };
             let twice = vec![used.clone(), used];
@@ -473,7 +475,7 @@ fn what_could_never_be_is_refused_with_the_field() {
 }
 
 #[test]
-fn a_services_mode_stays() {
+fn service_mode_is_immutable() {
     let mut cluster = Cluster::default();
     let mut spec = stack_spec("app", &["web"]);
     deploy(&mut cluster, &spec).unwrap();
@@ -481,12 +483,12 @@ fn a_services_mode_stays() {
     let error = deploy(&mut cluster, &spec).expect_err("it was replicated").to_string();
     assert_eq!(
         error,
-        "service app_web: its mode can't be changed; remove the service and make it anew"
+        "service app_web: its mode cannot be changed; remove and recreate the service"
     );
 }
 
 #[test]
-fn a_service_of_no_stack_is_on_a_network_of_all_nodes() {
+fn service_without_stack_uses_default_network() {
     let mut cluster = Cluster::default();
     for name in ["one", "two"] {
         cluster
@@ -503,7 +505,7 @@ fn a_service_of_no_stack_is_on_a_network_of_all_nodes() {
     let (taken, _) = cluster.propose(|store, context, changes| {
         create_service(store, service_spec("one", 1), context, changes)
     });
-    assert!(taken.unwrap_err().to_string().contains("is taken by a service that exists"));
+    assert!(taken.unwrap_err().to_string().contains("a service named one already exists"));
     let one = (**cluster.store.service_by_name("one").unwrap()).clone();
     cluster.put(Service { removing: true, ..one });
     let (leaving, _) = cluster.propose(|store, context, changes| {
@@ -513,7 +515,7 @@ fn a_service_of_no_stack_is_on_a_network_of_all_nodes() {
 }
 
 #[test]
-fn who_has_not_seen_the_last_change_does_not_undo_it() {
+fn rejects_update_based_on_stale_version() {
     let mut cluster = Cluster::default();
     cluster
         .commit(|store, context, changes| {
@@ -521,7 +523,7 @@ fn who_has_not_seen_the_last_change_does_not_undo_it() {
         })
         .unwrap();
     let seen = (**cluster.store.service_by_name("web").unwrap()).clone();
-    for (replicas, expected) in [(2, ""), (3, "service web was changed by somebody else")] {
+    for (replicas, expected) in [(2, ""), (3, "service web was modified concurrently")] {
         let service = (**cluster.store.service_by_name("web").unwrap()).clone();
         let mut spec = (*seen.spec).clone();
         spec.mode = service_spec("", replicas).mode;
@@ -535,7 +537,7 @@ fn who_has_not_seen_the_last_change_does_not_undo_it() {
 }
 
 #[test]
-fn a_revision_that_is_gone_is_named_with_those_that_are_kept() {
+fn unknown_revision_error_lists_available_revisions() {
     let mut cluster = Cluster::default();
     cluster
         .commit(|store, context, changes| {
@@ -544,8 +546,8 @@ fn a_revision_that_is_gone_is_named_with_those_that_are_kept() {
         .unwrap();
     let web = (**cluster.store.service_by_name("web").unwrap()).clone();
     for (number, words) in [
-        (0, "service web has no earlier revision to go back to"),
-        (7, "service web has no revision 7; there are 1"),
+        (0, "service web has no earlier revision to roll back to"),
+        (7, "service web has no revision 7; available revisions: 1"),
     ] {
         let (refused, _) = cluster.propose(|store, context, changes| {
             roll_back_service(store, &web, number, context, changes)
@@ -555,7 +557,7 @@ fn a_revision_that_is_gone_is_named_with_those_that_are_kept() {
 }
 
 #[test]
-fn one_port_is_not_for_two_services_of_a_stack() {
+fn rejects_duplicate_port_within_stack() {
     let mut spec = stack_spec("app", &["web", "db"]);
     declared(&mut spec, "web").ports = vec![port(8080)];
     declared(&mut spec, "db").ports = vec![port(8080)];
@@ -575,7 +577,7 @@ fn a_port_can_move_between_services_of_a_stack() {
 }
 
 #[test]
-fn a_number_that_was_given_to_one_service_is_not_published_by_another_of_its_stack() {
+fn allocated_port_conflicts_within_stack() {
     let mut cluster = Cluster::default();
     let mut spec = stack_spec("app", &["web", "db"]);
     declared(&mut spec, "web").ports = vec![port(0)];
@@ -592,7 +594,7 @@ fn a_number_that_was_given_to_one_service_is_not_published_by_another_of_its_sta
 }
 
 #[test]
-fn what_two_keys_of_a_file_stand_for_is_one_thing_or_has_two_names() {
+fn keys_with_same_name_must_define_same_object() {
     let mut cluster = Cluster::default();
     cluster.put(network(1, "outside", ""));
     let mut spec = stack_spec("app", &["web"]);
@@ -602,7 +604,7 @@ fn what_two_keys_of_a_file_stand_for_is_one_thing_or_has_two_names() {
     assert_eq!(error.place(&spec).as_deref(), Some("networks/again"));
     assert!(error.to_string().contains("net and again are both called app_net"), "{error}");
 
-    // Two ways to one that is there are one place on it.
+    // Two keys for the same external network merge into one attachment.
     for declared in &mut spec.networks {
         declared.external = true;
         declared.spec.get_or_insert_default().name = "outside".to_owned();
@@ -635,7 +637,7 @@ fn what_two_keys_of_a_file_stand_for_is_one_thing_or_has_two_names() {
 }
 
 #[test]
-fn an_external_network_is_used_and_stays_what_it_is() {
+fn external_network_is_used_unchanged() {
     let mut cluster = Cluster::default();
     let shared = network(7, "shared", "10.9.0.0/24");
     cluster.put(shared.clone());
@@ -651,7 +653,7 @@ fn an_external_network_is_used_and_stays_what_it_is() {
 }
 
 #[test]
-fn the_ranges_of_a_network_stay_as_they_are_and_others_are_refused() {
+fn network_subnets_are_immutable() {
     let mut cluster = Cluster::default();
     let mut spec = stack_spec("app", &["web"]);
     let net = |cluster: &Cluster| cluster.store.network_by_name("app_net").unwrap().clone();
@@ -672,12 +674,12 @@ fn the_ranges_of_a_network_stay_as_they_are_and_others_are_refused() {
     for enable_ipv6 in [true, false] {
         let after = deployed(&mut cluster, enable_ipv6, "").unwrap();
         assert_eq!((after.subnet, after.subnet6), (first.subnet, first.subnet6));
-        assert_eq!(after.spec.enable_ipv6, enable_ipv6, "what is asked for is kept");
+        assert_eq!(after.spec.enable_ipv6, enable_ipv6, "the requested setting is stored");
     }
 }
 
 #[test]
-fn addresses_that_go_together_stay_so_while_somebody_has_one() {
+fn address_pair_is_immutable_while_in_use() {
     let mut cluster = Cluster::default();
     let mut spec = stack_spec("app", &["web"]);
     let pair = |address6: &str| AddressPair {
@@ -697,8 +699,8 @@ fn addresses_that_go_together_stay_so_while_somebody_has_one() {
     let net = allocate(&mut cluster);
     let at = |net: &Network, address: &str| net.second(ip(address)).unwrap().to_string();
     assert_eq!(at(&net, "10.9.0.16"), "fd00:9::16");
-    assert_eq!(at(&net, "10.9.0.22"), "fd00:9::10", "what the other has left");
-    // Nobody has one of the two.
+    assert_eq!(at(&net, "10.9.0.22"), "fd00:9::10", "the displaced address gets the freed IPv6 address");
+    // The pair can change while neither address is in use.
     spec.networks[0].spec.get_or_insert_default().pairs = vec![pair("fd00:9::17")];
     deploy(&mut cluster, &spec).unwrap();
     let net = allocate(&mut cluster);
@@ -710,11 +712,11 @@ fn addresses_that_go_together_stay_so_while_somebody_has_one() {
     cluster.put(holder);
     spec.networks[0].spec.get_or_insert_default().pairs = Vec::new();
     let refused = deploy(&mut cluster, &spec).unwrap_err().to_string();
-    assert!(refused.contains("10.9.0.16 with fd00:9::17"), "{refused}");
+    assert!(refused.contains("10.9.0.16 paired with fd00:9::17"), "{refused}");
 }
 
 #[test]
-fn of_two_deploys_from_one_view_the_second_is_refused() {
+fn second_concurrent_deploy_conflicts() {
     for there_already in [false, true] {
         let mut cluster = Cluster::default();
         let mut spec = stack_spec("app", &["web"]);
@@ -734,7 +736,7 @@ fn of_two_deploys_from_one_view_the_second_is_refused() {
 }
 
 #[test]
-fn scaling_changes_the_number_and_no_task() {
+fn scaling_keeps_spec_version() {
     let mut cluster = Cluster::default();
     cluster.put(service(1, "web", 2));
     let web = service_of(&cluster, "web").clone();
@@ -744,19 +746,19 @@ fn scaling_changes_the_number_and_no_task() {
     let (scaled, changes) = scale(5);
     assert_eq!(scaled, Ok(()));
     let [Change::Put { object: Object::Service(new), .. }] = &changes[..] else {
-        panic!("one change of a service, not {changes:?}")
+        panic!("expected one service change, got {changes:?}")
     };
     assert_eq!(
         (new.mode(), new.spec_version),
         (store::ServiceMode::Replicated(5), web.spec_version)
     );
     assert_eq!(new.spec.task, web.spec.task);
-    assert_eq!(scale(2), (Ok(()), vec![]), "it is so already");
+    assert_eq!(scale(2), (Ok(()), vec![]), "the replica count is unchanged");
     assert!(matches!(scale(100_001).0, Err(DeployError::Spec(_))));
 }
 
 #[test]
-fn only_services_with_a_number_of_replicas_can_be_scaled() {
+fn only_replicated_services_can_be_scaled() {
     let mut cluster = Cluster::default();
     let mut web = service(1, "web", 2);
     spec_of(&mut web).mode = None;
@@ -767,7 +769,7 @@ fn only_services_with_a_number_of_replicas_can_be_scaled() {
 }
 
 #[test]
-fn a_replicated_job_is_scaled_in_what_it_shall_complete() {
+fn scaling_replicated_job_sets_completions() {
     let mut cluster = Cluster::default();
     let mut web = service(1, "web", 1);
     let job = ReplicatedJobMode { max_concurrent: 0, total_completions: 2 };
@@ -784,7 +786,7 @@ fn a_replicated_job_is_scaled_in_what_it_shall_complete() {
 }
 
 #[test]
-fn removal_is_asked_for_once() {
+fn removal_is_idempotent() {
     let mut cluster = Cluster::default();
     cluster.put(service(1, "web", 2));
     cluster.put(stack(1, "app"));
@@ -803,7 +805,7 @@ fn removal_is_asked_for_once() {
 }
 
 #[test]
-fn a_stacks_networks_have_their_ranges_when_they_are_committed() {
+fn stack_networks_are_committed_with_subnets() {
     let with = |name: &str, subnets: &[&str]| {
         let mut spec = stack_spec(name, &["web"]);
         for (number, subnet) in subnets.iter().enumerate() {
@@ -825,7 +827,7 @@ fn a_stacks_networks_have_their_ranges_when_they_are_committed() {
 }
 
 #[test]
-fn the_same_file_again_goes_on_with_what_pauses() {
+fn redeploy_resumes_paused_update() {
     let (mut cluster, spec) = (Cluster::default(), stack_spec("app", &["web"]));
     deploy(&mut cluster, &spec).unwrap();
     let mut web = service_of(&cluster, "app_web").clone();
@@ -841,7 +843,7 @@ fn the_same_file_again_goes_on_with_what_pauses() {
 }
 
 #[test]
-fn the_same_file_again_leaves_an_update_paused_whose_tasks_crash() {
+fn redeploy_keeps_update_paused_if_tasks_crashed() {
     let (mut cluster, spec) = (Cluster::default(), stack_spec("app", &["web"]));
     deploy(&mut cluster, &spec).unwrap();
     let mut web = service_of(&cluster, "app_web").clone();

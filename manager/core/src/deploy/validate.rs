@@ -1,5 +1,5 @@
-//! What a spec must keep to, whoever sends it. `ctl` finds most of it with line and column
-//! before it asks; other clients find it here.
+//! Server-side validation of stack and service specs. `ctl` reports most of these errors earlier,
+//! with line and column; other clients rely on these checks.
 
 mod placement;
 mod update;
@@ -24,17 +24,16 @@ use crate::name::{NAME_RULE, is_name};
 use crate::network;
 use crate::store::{Network, Service, Store};
 
-/// Replicas of one service at the most: the size of the default networks' address range times
-/// what an operator may mean, and a bound against a slip of the finger.
+/// Maximum number of replicas per service. A generous limit that guards against typos.
 const MAX_REPLICAS: u64 = 100_000;
 
-/// A rule that a spec breaks.
+/// A validation error in a spec.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{object}: {rule}")]
 pub struct SpecError {
-    /// What it is about: `service NAME`.
+    /// The invalid object, such as `service NAME`.
     pub object: String,
-    /// The field and the rule, in words.
+    /// Description of the invalid field and the violated rule.
     pub rule: String,
 }
 
@@ -48,7 +47,7 @@ pub(super) fn stack(spec: &StackSpec, now: SystemTime) -> Result<(), SpecError> 
         return Err(broken(&object, NAME_RULE));
     }
     if spec.services.is_empty() {
-        return Err(broken(&object, "it has no services"));
+        return Err(broken(&object, "no services are defined"));
     }
     let keys: BTreeSet<&str> = spec.networks.iter().map(|network| network.key.as_str()).collect();
     for network in &spec.networks {
@@ -84,13 +83,13 @@ pub(super) fn stack(spec: &StackSpec, now: SystemTime) -> Result<(), SpecError> 
             }
         }
         if !names.insert(service.name.clone()) {
-            return Err(broken(&object, "it is there twice"));
+            return Err(broken(&object, "defined twice in the stack"));
         }
     }
     ports_of_services(spec)
 }
 
-/// What a service uses of secrets and configs is declared.
+/// Checks that the stack declares all secrets and configs that the service uses.
 fn payload_keys(stack: &StackSpec, service: &ServiceSpec) -> Result<(), SpecError> {
     let container = service.task.as_ref().and_then(|task| task.container.as_ref());
     for used in container.into_iter().flat_map(|container| &container.payloads) {
@@ -106,7 +105,7 @@ fn payload_keys(stack: &StackSpec, service: &ServiceSpec) -> Result<(), SpecErro
     Ok(())
 }
 
-/// No port is published by two services of the stack.
+/// Checks that no two services of the stack publish the same port.
 fn ports_of_services(spec: &StackSpec) -> Result<(), SpecError> {
     let mut published: Vec<(&str, &PortSpec)> = Vec::new();
     for service in spec.services.iter().filter_map(|declared| declared.spec.as_ref()) {
@@ -117,7 +116,7 @@ fn ports_of_services(spec: &StackSpec) -> Result<(), SpecError> {
             if let Some((owner, _)) = other {
                 let (number, protocol) = (port.published_port, port.protocol());
                 let rule = format!(
-                    "port {number}/{protocol} is published by service {owner} of this stack too"
+                    "port {number}/{protocol} is also published by service {owner} in this stack"
                 );
                 return Err(broken(&format!("service {}", service.name), rule));
             }
@@ -135,7 +134,7 @@ pub(super) fn service(spec: &ServiceSpec, now: SystemTime) -> Result<(), SpecErr
     let task = spec.task.clone().unwrap_or_default();
     let image = task.container.as_ref().map_or("", |container| &container.image);
     if image.is_empty() {
-        return Err(broken(&object, "it names no image"));
+        return Err(broken(&object, "no image is specified"));
     }
     match spec.mode.as_ref().and_then(|mode| mode.mode.as_ref()) {
         Some(service_mode::Mode::Replicated(mode)) => replicas(&spec.name, mode.replicas)?,
@@ -160,7 +159,8 @@ pub(super) fn service(spec: &ServiceSpec, now: SystemTime) -> Result<(), SpecErr
     ports(&object, &spec.ports)
 }
 
-/// The nodes make folders of the names. What has placeholders is looked at where they are filled in.
+/// Validates volume options and names, which become directory names on nodes. Templated names are
+/// validated after expansion.
 fn volumes(object: &str, task: &TaskSpec) -> Result<(), SpecError> {
     let mounts = task.container.iter().flat_map(|container| &container.mounts);
     for mount in mounts.clone() {
@@ -191,7 +191,7 @@ fn generic_reservations(
             return Err(broken(object, "a reservation of a generic resource has no kind"));
         }
         if *count == 0 {
-            let rule = format!("0 of generic resource {kind} is no reservation; want 1 or more");
+            let rule = format!("cannot reserve 0 of generic resource {kind}: expected 1 or more");
             return Err(broken(object, rule));
         }
         if !kinds.insert(kind) {
@@ -201,7 +201,7 @@ fn generic_reservations(
     Ok(())
 }
 
-/// Each stands in a line of resolv.conf(5).
+/// Validates the DNS settings that are written to resolv.conf(5).
 fn resolving(object: &str, container: &ContainerSpec) -> Result<(), SpecError> {
     for text in &container.dns {
         resolver::server(text).map_err(|error| broken(object, format!("dns: {error}")))?;
@@ -216,7 +216,8 @@ fn resolving(object: &str, container: &ContainerSpec) -> Result<(), SpecError> {
     Ok(())
 }
 
-/// Another container may be on another node, and there another one each time.
+/// Validates namespace modes. Services cannot use `container:ID`, because their tasks may run on
+/// any node.
 fn namespaces(object: &str, container: &ContainerSpec) -> Result<(), SpecError> {
     for (name, mode) in [
         ("pid", &container.pid_mode),
@@ -228,8 +229,8 @@ fn namespaces(object: &str, container: &ContainerSpec) -> Result<(), SpecError> 
         let is_known = is_shared || ["", "private", "host"].contains(&mode.as_str());
         if !is_known && (name, mode.as_str()) != ("ipc", "shareable") {
             let rule = format!(
-                "{name} mode {mode:?} can't be had by a service, whose tasks may be on any node; \
-                 want private, host or, for pid and ipc, service:NAME"
+                "{name} mode {mode:?} is not supported for services, whose tasks may run on any \
+                 node; valid values: private, host or, for pid and ipc, service:NAME"
             );
             return Err(broken(object, rule));
         }
@@ -241,14 +242,14 @@ pub(super) fn replicas(service: &str, replicas: u64) -> Result<(), SpecError> {
     if replicas <= MAX_REPLICAS {
         return Ok(());
     }
-    let rule = format!("{replicas} replicas are more than the {MAX_REPLICAS} a service can have");
+    let rule = format!("{replicas} replicas exceed the limit of {MAX_REPLICAS} per service");
     Err(broken(&format!("service {service}"), rule))
 }
 
-/// Of a replicated job.
+/// Validates the number of completions of a replicated job.
 pub(super) fn completions(service: &str, completions: u64) -> Result<(), SpecError> {
     if completions == 0 {
-        let rule = "a replicated job with 0 tasks has nothing to do; want 1 or more";
+        let rule = "a replicated job must have at least 1 task";
         return Err(broken(&format!("service {service}"), rule));
     }
     replicas(service, completions)
@@ -266,11 +267,11 @@ fn ports(object: &str, ports: &[PortSpec]) -> Result<(), SpecError> {
         }
         let (from, to) = (port.published_from, port.published_to);
         if (from, to) != (0, 0) && !(1..=65535).contains(&from) || to < from || to > 65535 {
-            return Err(broken(object, format!("{from}-{to} is no range of ports")));
+            return Err(broken(object, format!("invalid port range {from}-{to}")));
         }
         if port.proxy_protocol && port.protocol() != PortProtocol::Tcp {
             let (target, protocol) = (port.target_port, port.protocol());
-            let rule = format!("port {target}/{protocol}: proxy_protocol is for tcp alone");
+            let rule = format!("port {target}/{protocol}: proxy_protocol is only supported for tcp");
             return Err(broken(object, rule));
         }
         let host_ip = match port.host_ip.as_str() {
@@ -278,7 +279,7 @@ fn ports(object: &str, ports: &[PortSpec]) -> Result<(), SpecError> {
             text => match text.parse::<IpAddr>() {
                 Ok(ip) => (ip != IpAddr::from([0, 0, 0, 0])).then_some(ip),
                 Err(_) => {
-                    let rule = format!("{text:?} is no address to publish a port on");
+                    let rule = format!("invalid host IP address {text:?} for a published port");
                     return Err(broken(object, rule));
                 }
             },
@@ -293,7 +294,8 @@ fn ports(object: &str, ports: &[PortSpec]) -> Result<(), SpecError> {
     Ok(())
 }
 
-/// No two are given at the same path or in the same variable.
+/// Validates secret and config references, including that their target paths and variables are
+/// unique.
 fn payloads(object: &str, spec: &ServiceSpec) -> Result<(), SpecError> {
     let mut seen = BTreeSet::new();
     let container = spec.task.as_ref().and_then(|task| task.container.as_ref());
@@ -301,14 +303,14 @@ fn payloads(object: &str, spec: &ServiceSpec) -> Result<(), SpecError> {
         let (kind, name) = (used.kind(), &used.name);
         if kind == PayloadKind::Secret && !used.env.is_empty() {
             let rule = format!(
-                "secret {name} can't be given in the variable {}: variables are seen by too many; \
-                 only configs can",
+                "secret {name} cannot be exposed in environment variable {}, where it could \
+                 leak; mount it as a file or use a config",
                 used.env
             );
             return Err(broken(object, rule));
         }
         if used.mode > 0o7777 {
-            let rule = format!("{kind} {name}: mode {:o} is not one of a file", used.mode);
+            let rule = format!("{kind} {name}: invalid file mode {:o}", used.mode);
             return Err(broken(object, rule));
         }
         let place = match used.env.as_str() {
@@ -319,14 +321,15 @@ fn payloads(object: &str, spec: &ServiceSpec) -> Result<(), SpecError> {
         if !seen.insert(place.clone()) {
             return Err(broken(
                 object,
-                format!("{place} is given twice, the second is {kind} {name}"),
+                format!("duplicate target for {kind} {name}: {place} is used twice"),
             ));
         }
     }
     Ok(())
 }
 
-/// What a network has for good: others than it has can't be asked for.
+/// Checks that `spec` does not change an existing network's subnets, gateway or address pairs that
+/// are in use.
 pub(super) fn ranges(
     store: &Store,
     network: &Network,
@@ -340,9 +343,9 @@ pub(super) fn ranges(
         Err(_) => text.to_owned(),
     };
     for (what, has, asked) in [
-        ("the range", subnet, asked(&spec.subnet)),
-        ("the gateway", gateway, spec.gateway.clone()),
-        ("the range", subnet6, asked(&spec.subnet6)),
+        ("subnet", subnet, asked(&spec.subnet)),
+        ("gateway", gateway, spec.gateway.clone()),
+        ("subnet", subnet6, asked(&spec.subnet6)),
     ] {
         if let Some(has) = has.filter(|has| !asked.is_empty() && *has != asked) {
             let (name, has) = (network.spec.name.clone(), format!("{what} {has}"));
@@ -355,14 +358,14 @@ pub(super) fn ranges(
     match held.find(|one| network.second(*one) != new.second(*one)) {
         Some(address) => {
             let second = network.second(address).map(|second| second.to_string());
-            let has = format!("{address} with {}", second.unwrap_or_default());
+            let has = format!("{address} paired with {}", second.unwrap_or_default());
             Err(DeployError::Ranges { name: network.spec.name.clone(), has })
         }
         None => Ok(()),
     }
 }
 
-/// What a service is for good.
+/// Checks that `spec` does not change the service's name or mode.
 pub(super) fn unchangeable(service: &Service, spec: &ServiceSpec) -> Result<(), DeployError> {
     let fixed = |what| DeployError::Fixed { service: service.spec.name.clone(), what };
     if spec.name != service.spec.name {
@@ -374,7 +377,7 @@ pub(super) fn unchangeable(service: &Service, spec: &ServiceSpec) -> Result<(), 
     }
 }
 
-/// Whether the spec wants the kind of tasks that the service has: replicated, global, or a job's.
+/// Returns whether `spec` has the same kind of mode as the service: replicated, global or job.
 pub(super) fn is_of_mode(service: &Service, spec: &ServiceSpec) -> bool {
     let kind = |spec: &ServiceSpec| {
         spec.mode.as_ref().and_then(|mode| mode.mode.as_ref()).map(std::mem::discriminant)

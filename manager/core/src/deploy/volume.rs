@@ -1,4 +1,4 @@
-//! Volumes of a stack against what the nodes have.
+//! Validates a stack's volumes against the volumes that exist on nodes.
 
 use shoal_proto::spec::volume::{self, Kind, Source};
 use shoal_proto::v1::{StackSpec, StackVolume};
@@ -6,11 +6,11 @@ use shoal_proto::v1::{StackSpec, StackVolume};
 use super::DeployError;
 use crate::store::{Stack, Store};
 
-/// The first volume that was to be made elsewhere and that no node has.
+/// Returns the first external volume that exists on no node.
 #[must_use]
 pub fn missing_volume<'a>(store: &Store, spec: &'a StackSpec) -> Option<&'a StackVolume> {
     let mut external = spec.volumes.iter().filter(|volume| volume.external);
-    // What has placeholders is each task's own.
+    // Templated names differ per task and cannot be checked here.
     external.find(|volume| !volume.name.contains("{{") && holder(store, &volume.name).is_none())
 }
 
@@ -24,8 +24,8 @@ fn source(volume: &StackVolume) -> Option<Source> {
     volume::source(&volume.options.as_ref()?.options).ok()
 }
 
-/// What is external is there, and new options hide no files: those of a volume without options are in its
-/// own folder.
+/// Checks that external volumes exist, and that new mount options would not hide the data in a
+/// plain local volume.
 pub(super) fn check(
     store: &Store,
     old: Option<&Stack>,
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_external_is_there_and_no_files_are_hidden() {
+    fn rejects_missing_external_volume_and_hidden_data() {
         let mut cluster = Cluster::default();
         let mut spec = stack_spec("app", &["web"]);
         spec.volumes = vec![volume(true, &[])];
@@ -101,11 +101,11 @@ mod tests {
         spec.volumes = vec![memory("size=1m")];
         let (place, words) = refused(&mut cluster, &spec).unwrap();
         assert_eq!(place.as_deref(), Some("volumes/data/driver_opts"));
-        assert!(words.contains("which a tmpfs would hide"), "{words}");
+        assert!(words.contains("that mounting a tmpfs would hide"), "{words}");
     }
 
     #[test]
-    fn a_containers_name_is_one_services_and_goes_with_it() {
+    fn container_name_is_unique_and_released_with_service() {
         let mut cluster = Cluster::default();
         let named = |stack: &str, service: &str| {
             let mut spec = stack_spec(stack, &[service]);
@@ -116,8 +116,8 @@ mod tests {
         assert_eq!(refused(&mut cluster, &named("shop", "db")), None);
         let (place, words) = refused(&mut cluster, &named("blog", "db")).unwrap();
         assert_eq!(place.as_deref(), Some("services/db/container_name"));
-        assert!(words.contains("that of service shop_db"), "{words}");
-        // Another service of the stack takes the place of the first, and its name.
+        assert!(words.contains("already used by service shop_db"), "{words}");
+        // A service that replaces the owner within the stack can take over the name.
         assert_eq!(refused(&mut cluster, &named("shop", "database")), None);
         let owner = cluster.store.service_by_container("postgres").unwrap();
         assert_eq!(owner.spec.name, "shop_database");

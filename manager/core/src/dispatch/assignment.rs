@@ -1,4 +1,5 @@
-//! What a node is to know: its tasks with their secrets and configs, and of the [`Catalog`] what they can reach.
+//! Computes a node's assignments: its tasks, their secrets and configs, and the [`Catalog`] entries
+//! that they can reach.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,33 +12,35 @@ use shoal_proto::{NodeId, PayloadId, TaskId};
 use crate::dispatch::catalog::{Catalog, Entries, Entry, Topic};
 use crate::store::{Key, Payload, Store, Task};
 
-/// One node's part of the cluster.
+/// The part of the cluster state that is sent to one node.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Assignments {
     own: Arc<OwnPart>,
-    /// What is elsewhere, shared with all nodes that are told the same.
+    /// Catalog topics that the node subscribes to. The entries are shared with other subscribers.
     topics: Vec<(Topic, Entries)>,
-    /// The node itself, which is no peer of its own.
+    /// The node's own key, which is excluded from its peers.
     node: Option<Key>,
 }
 
-/// What no other node is told.
+/// Assignments that are specific to one node.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct OwnPart {
-    /// As they were when something of this part was last news: their own reports are none.
+    /// The node's tasks as of the last relevant change. The node's own status reports do not
+    /// trigger a refresh.
     tasks: BTreeMap<TaskId, Arc<Task>>,
-    /// Secrets and configs of tasks that are not over.
+    /// Secrets and configs of non-terminal tasks.
     payloads: BTreeMap<PayloadId, Arc<Payload>>,
 }
 
 impl Assignments {
-    /// What the node is to know as of that store; the catalog is of the same.
+    /// Computes the assignments for `node`. `catalog` must be in sync with `store`.
     #[must_use]
     pub fn of(store: &Store, catalog: &Catalog, node: NodeId) -> Self {
         let tasks: BTreeMap<TaskId, Arc<Task>> =
             store.node_tasks(node).map(|task| (task.id, Arc::clone(task))).collect();
         let live = tasks.values().filter(|task| task.holds_resources());
-        // A service's login changes under its tasks: a node that never says that its task has stopped would get each new one.
+        // Send registry credentials only for tasks that should be running. Otherwise a node could
+        // keep receiving rotated credentials by never reporting its task as stopped.
         let wanted = live.clone().filter(|task| task.desired <= TaskState::Running);
         let logins = wanted.filter_map(|task| store.service(task.service)?.login);
         let used = live.flat_map(|task| &task.spec.container).flat_map(|one| &one.payloads);
@@ -49,15 +52,15 @@ impl Assignments {
         Self { own, topics: topics.collect(), node: Some(Key::Node(node)) }
     }
 
-    /// The same when only what is elsewhere may be another by now.
+    /// Returns a copy with refreshed catalog entries and unchanged node-specific assignments.
     #[must_use]
     pub fn with_news_of_others(&self, catalog: &Catalog) -> Self {
         let topics = self.topics.iter().map(|(topic, _)| (*topic, catalog.under(*topic)));
         Self { own: Arc::clone(&self.own), topics: topics.collect(), node: self.node }
     }
 
-    /// Tasks that take connections, and that the node does not know yet to stop: other nodes must hear of it
-    /// first.
+    /// Returns the running, networked tasks that have been marked for shutdown since `old`. Other
+    /// nodes must stop routing to them before this node is notified.
     #[must_use]
     pub fn leaving(&self, old: &Self) -> BTreeSet<TaskId> {
         let leaves = |(id, task): &(&TaskId, &Arc<Task>)| {
@@ -70,7 +73,7 @@ impl Assignments {
         self.own.tasks.iter().filter(leaves).map(|(id, _)| *id).collect()
     }
 
-    /// Leaves those tasks as `old` has them.
+    /// Reverts `tasks` to their state in `old`, delaying their updates.
     pub fn hold_back<'a>(&mut self, old: &Self, tasks: impl IntoIterator<Item = &'a TaskId>) {
         for id in tasks {
             if let Some(task) = old.own.tasks.get(id) {
@@ -79,13 +82,13 @@ impl Assignments {
         }
     }
 
-    /// Everything, as a node that knows nothing is told it.
+    /// Returns a full snapshot for a node with no prior state.
     #[must_use]
     pub fn all(&self) -> v1::Assignments {
         v1::Assignments { full: true, ..self.since(&Self::default()) }
     }
 
-    /// What to tell a node that knows `old`. It has yet to be given its number in the session.
+    /// Returns the delta from `old`. The caller must set the sequence number.
     #[must_use]
     pub fn since(&self, old: &Self) -> v1::Assignments {
         let mut changes = Vec::new();
@@ -103,7 +106,7 @@ impl Assignments {
         }
     }
 
-    /// Entries that the node does not have, or not so; `changes` is told of those that it is to forget.
+    /// Returns the catalog entries added or changed since `old`, and appends removals to `changes`.
     fn elsewhere_since(&self, old: &Self, changes: &mut Vec<Change>) -> Vec<Bytes> {
         let none = Entries::default();
         let followed =
@@ -114,7 +117,7 @@ impl Assignments {
             self.under(*topic, place).is_none().then_some((*topic, before, &none))
         });
         let topics = followed.chain(left);
-        // Most are as they were.
+        // Most topics are unchanged.
         let topics: Vec<_> = topics.filter(|(_, before, now)| !before.is_same(now)).collect();
         let mut shared = Vec::new();
         for (place, (topic, before, now)) in topics.iter().enumerate() {
@@ -125,7 +128,7 @@ impl Assignments {
                     continue;
                 }
                 match entry.or_else(|| self.entry(key)) {
-                    // What a network leads to may be known by another way.
+                    // The node may already have this entry through another topic.
                     Some(entry) if matches!(topic, Topic::Network(_)) && old.has(key, entry) => {}
                     Some(entry) => shared.push(entry.0.clone()),
                     None => changes.extend(removal(key)),
@@ -135,7 +138,7 @@ impl Assignments {
         shared
     }
 
-    /// What it has under a topic, which mostly is at the same place as in another one.
+    /// Looks up the entries for `topic`, trying index `place` first.
     fn under(&self, topic: Topic, place: usize) -> Option<&Entries> {
         let is_it = |(own, _): &&(Topic, Entries)| *own == topic;
         let there = self.topics.get(place).filter(is_it);
@@ -152,7 +155,7 @@ impl Assignments {
 }
 
 impl OwnPart {
-    /// What to tell a node that knows `old`.
+    /// Appends the delta from `old` to `changes`.
     fn since(&self, old: &Self, changes: &mut Vec<Change>) {
         for (id, payload) in &self.payloads {
             if !old.payloads.contains_key(id) {
@@ -160,7 +163,7 @@ impl OwnPart {
             }
         }
         for (id, task) in &self.tasks {
-            // A node needs no echo of its own reports.
+            // Do not echo the node's own status reports back to it.
             let known = old.tasks.get(id).is_some_and(|old| {
                 old.meta.version == task.meta.version && old.desired == task.desired
             });

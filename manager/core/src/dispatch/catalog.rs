@@ -1,11 +1,11 @@
-//! What nodes are told of what is elsewhere: services with their endpoints, networks, single containers,
-//! the other nodes, and the cluster's logins at registries.
+//! Cluster state that is distributed to many nodes: services and their endpoints, networks,
+//! standalone containers, peers and cluster-wide registry credentials.
 //!
-//! Each of these things is written once for all nodes that are told of it, when a commit has changed it, under
-//! the topics that it is of interest for; a node follows some topics. All of it is a persistent structure, as
-//! the store is: a node's session keeps what it has told, and what is new for it is the difference, found
-//! without a look at what has stayed ([`entries`]). What a commit costs follows from what it has changed, and not
-//! from the size of the cluster.
+//! When a commit changes an object, the object is encoded once and published under the relevant
+//! topics. Each node subscribes to a set of topics. Like the store, the catalog is a persistent
+//! data structure: a session keeps the version that it last sent and computes a delta without
+//! visiting unchanged entries ([`entries`]). The cost of a commit is proportional to its size, not
+//! to the size of the cluster.
 
 mod entries;
 
@@ -25,42 +25,43 @@ use crate::store::{Event, Key, Node, Object, Service, Store, Task};
 
 pub(crate) use entries::{Entries, Entry};
 
-/// Who is to know of a thing.
+/// A group of catalog entries that nodes subscribe to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Topic {
-    /// All nodes: where the others are. One without a network guards those too: see the network's rules.
+    /// Node addresses. Sent to all nodes, because firewall rules need them even on a node without
+    /// networks.
     Peers,
-    /// All nodes: they forward into published services.
+    /// Services with ingress ports. Sent to all nodes, which forward traffic to them.
     Published,
-    /// All nodes: whom they are at registries.
+    /// Cluster-wide registry credentials. Sent to all nodes.
     Logins,
-    /// Nodes that have the network.
+    /// Objects on one network. Sent to the nodes attached to that network.
     Network(NetworkId),
 }
 
-/// All of it as of one commit. A clone costs a few pointers and stays as it was.
+/// The shared assignments as of one commit. Clones are cheap, immutable snapshots.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Catalog {
     topics: OrdMap<Topic, Entries>,
-    /// Where each entry is.
+    /// The topics under which each entry is published.
     places: OrdMap<Key, Arc<BTreeSet<Topic>>>,
-    /// Published services that are on a network.
+    /// The services with ingress ports on each network.
     published: OrdMap<NetworkId, OrdSet<ServiceId>>,
-    /// What has addresses on a node.
+    /// Tasks and containers that hold addresses on a node.
     holders: OrdMap<Key, Holder>,
-    /// How many of those a node has on each network.
+    /// Number of address holders per node and network.
     here: OrdMap<NodeId, OrdMap<NetworkId, usize>>,
-    /// The nodes of a network.
+    /// The nodes attached to each network.
     nodes: OrdMap<NetworkId, OrdSet<NodeId>>,
     answering: OrdMap<ServiceId, Answering>,
     own_news: OwnNews,
 }
 
-/// Of which commit a node's own part was last news: its tasks, what they need, and which networks it has. Nodes are
-/// told the same, whatever is here.
+/// Store version at which each node's tasks, payloads or networks last changed. Used only for
+/// change detection and ignored in comparisons.
 #[derive(Debug, Clone, Default)]
 struct OwnNews {
-    /// As of when it is not known of any.
+    /// Store version at which the catalog was built. The default for nodes without an entry.
     begun: u64,
     nodes: OrdMap<NodeId, u64>,
 }
@@ -71,34 +72,34 @@ impl PartialEq for OwnNews {
     }
 }
 
-/// A task or a single container that has addresses, or may have.
+/// A task or standalone container that may hold network addresses.
 #[derive(Debug, Clone, PartialEq)]
 struct Holder {
     node: NodeId,
     networks: BTreeSet<NetworkId>,
-    /// Of which service.
+    /// The owning service, for a task.
     service: Option<ServiceId>,
 }
 
-/// Tasks of a service that take connections.
+/// The tasks of a service that can accept connections.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Answering {
     sure: OrdSet<TaskId>,
-    /// On nodes that nobody has heard of for a while. Their agents may be away and nothing else.
+    /// Tasks on nodes that are down. They may still be running if only the agent failed.
     lost: OrdSet<TaskId>,
 }
 
-/// The nodes that are to be told something new.
+/// The nodes whose assignments are affected by a commit.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Audience {
-    /// All of them.
+    /// Whether all nodes are affected.
     pub everyone: bool,
-    /// These at the least.
+    /// The individually affected nodes.
     pub nodes: BTreeSet<NodeId>,
 }
 
 impl Audience {
-    /// Whether that node is among them.
+    /// Returns whether `node` is affected.
     #[must_use]
     pub fn has(&self, node: NodeId) -> bool {
         self.everyone || self.nodes.contains(&node)
@@ -110,7 +111,7 @@ impl Catalog {
         self.places.get(&key).is_some_and(|topics| topics.contains(&topic))
     }
 
-    /// What there is in a store.
+    /// Builds the catalog from a store snapshot.
     #[must_use]
     pub fn of(store: &Store) -> Self {
         let own_news = OwnNews { begun: store.version(), ..OwnNews::default() };
@@ -127,14 +128,15 @@ impl Catalog {
         catalog
     }
 
-    /// Takes in what a commit has changed; `store` is as of that commit. Says who is to be told of it.
+    /// Applies the events of a commit and returns the affected nodes. `store` must be the state
+    /// after that commit.
     pub fn observe(&mut self, store: &Store, events: &[Event]) -> Audience {
         let mut touched = BTreeSet::new();
         let mut update = Update::new(self, store);
         for event in events {
             touched.insert(event.key());
             update.own(event);
-            // What is on a node that is silent takes connections only when nothing else does.
+            // Tasks on a down node only receive connections if the service has no other endpoints.
             if let Key::Node(id) = event.key()
                 && is_found_or_lost(event)
             {
@@ -144,32 +146,32 @@ impl Catalog {
         update.run(touched)
     }
 
-    /// The topics that a node follows.
+    /// Returns the topics that `node` subscribes to.
     pub(crate) fn followed_by(&self, node: NodeId) -> impl Iterator<Item = Topic> + '_ {
         let networks = self.here.get(&node).into_iter().flat_map(|networks| networks.keys());
         let topics = [Topic::Peers, Topic::Published, Topic::Logins].into_iter();
         topics.chain(networks.copied().map(Topic::Network))
     }
 
-    /// What nodes are told that follow it.
+    /// Returns the entries published under `topic`.
     pub(crate) fn under(&self, topic: Topic) -> Entries {
         self.topics.get(&topic).cloned().unwrap_or_default()
     }
 
-    /// A number that is another one when the node's own part may be: its tasks, what they need, and the topics that
-    /// it follows.
+    /// Returns a version that changes whenever the node's tasks, payloads or subscriptions may have
+    /// changed.
     #[must_use]
     pub fn own_part_of(&self, node: NodeId) -> u64 {
         self.own_news.nodes.get(&node).copied().unwrap_or(self.own_news.begun)
     }
 }
 
-/// One commit's way into the catalog.
+/// Working state for applying one commit to the catalog.
 struct Update<'a> {
     catalog: &'a mut Catalog,
     store: &'a Store,
     audience: Audience,
-    /// Topics with news.
+    /// Topics changed by this commit.
     changed: BTreeSet<Topic>,
 }
 
@@ -178,7 +180,7 @@ impl<'a> Update<'a> {
         Self { catalog, store, audience: Audience::default(), changed: BTreeSet::new() }
     }
 
-    /// Each thing anew as it is now, and what follows from that for others.
+    /// Rebuilds the entries for the `touched` objects and for the objects that depend on them.
     fn run(mut self, mut touched: BTreeSet<Key>) -> Audience {
         while let Some(key) = touched.pop_first() {
             match key {
@@ -203,13 +205,14 @@ impl<'a> Update<'a> {
         self.audience
     }
 
-    /// Something of that node's own is new.
+    /// Records that the node-specific assignments of `node` have changed.
     fn tell(&mut self, node: NodeId) {
         self.audience.nodes.insert(node);
         self.catalog.own_news.nodes.insert(node, self.store.version());
     }
 
-    /// A node is told of its own tasks, with what they need, and needs no echo of its reports.
+    /// Marks the nodes whose tasks or payloads are changed by `event`. Plain status reports are not
+    /// echoed back.
     fn own(&mut self, event: &Event) {
         if let Event::Put { old: Some(Object::Service(old)), new: Object::Service(new) } = event
             && old.login != new.login
@@ -318,7 +321,8 @@ impl<'a> Update<'a> {
         self.place(key, change, topics(is_published, networks).into());
     }
 
-    /// All others are for the nodes of the tasks that use them.
+    /// Publishes cluster-wide registry credentials. Other payloads only go to nodes whose tasks use
+    /// them.
     fn payload(&mut self, id: PayloadId) {
         let login = self.store.payload(id).filter(|one| one.kind() == PayloadKind::Login);
         let topics: BTreeSet<Topic> = login.map(|_| Topic::Logins).into_iter().collect();
@@ -326,7 +330,7 @@ impl<'a> Update<'a> {
         self.place(Key::Payload(id), change, topics.into());
     }
 
-    /// Notes where addresses are held; returns what was known.
+    /// Updates the address holder for `key` and returns the previous value.
     fn hold(&mut self, key: Key, holder: Option<Holder>) -> Option<Holder> {
         let before = self.catalog.holders.get(&key).cloned();
         if before == holder {
@@ -372,7 +376,7 @@ impl<'a> Update<'a> {
         self.tell(node);
     }
 
-    /// Puts an entry under its topics, and takes it away from all others.
+    /// Publishes an entry under `topics` and removes it from all other topics.
     fn place(&mut self, key: Key, change: Option<Change>, topics: Arc<BTreeSet<Topic>>) {
         let before = match &change {
             Some(_) => self.catalog.places.insert(key, Arc::clone(&topics)),
@@ -440,17 +444,17 @@ fn peer(node: &Node) -> Peer {
     Peer { node_id: node.id.to_string(), address, silent: is_silent(node) }
 }
 
-/// Holds addresses on a node.
+/// Returns whether the task is assigned to a node and still holds its addresses.
 fn is_placed(task: &Task) -> bool {
     task.node.is_some() && task.holds_resources()
 }
 
-/// Takes connections: it runs, and nobody has asked it to stop.
+/// Returns whether the task is running and not being stopped.
 fn is_endpoint(task: &Task) -> bool {
     task.state() == TaskState::Running && task.desired <= TaskState::Running
 }
 
-/// Runs as far as anybody knows, and its slot is wanted.
+/// Returns whether the task was last reported as running and is not marked for removal.
 fn may_answer(task: &Task) -> bool {
     task.state() == TaskState::Running && task.desired <= TaskState::Shutdown
 }

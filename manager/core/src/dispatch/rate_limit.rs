@@ -1,45 +1,45 @@
-//! How much one asker may have the managers do, so that one that never stops costs the others nothing.
+//! Per-client rate limiting, so that one client cannot starve the others.
 //!
-//! Work is counted by the time that it is spread over: what costs 50 ms can be had 20 times a second for ever, and a
-//! hundred times at once by one that has been quiet.
+//! Cost is expressed as time: an operation that costs 50 ms is allowed 20 times per second, or 100
+//! times in a burst after an idle period.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::dispatch::liveness::Instant;
 
-/// What can be had at once by one that has been quiet.
+/// Burst capacity of an idle client.
 const BURST: Duration = Duration::from_secs(5);
-/// Askers that are remembered before those are forgotten that have been quiet.
+/// Number of tracked clients at which idle clients are evicted.
 const MANY: usize = 1024;
 
-/// What that many bytes cost that the log keeps: 100 kB a second.
+/// Returns the cost of writing `bytes` to the Raft log, at a rate of 100 kB per second.
 #[must_use]
 pub fn of_log(bytes: usize) -> Duration {
     Duration::from_micros(10) * u32::try_from(bytes).unwrap_or(u32::MAX)
 }
 
-/// What one asker has had.
+/// The rate limit state of one client.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Allowance {
-    /// Until then it is spread.
+    /// Time at which all charged costs are paid off.
     until: Instant,
 }
 
 impl Allowance {
-    /// From when on it may have more.
+    /// Returns the earliest time at which the client may do more work.
     #[must_use]
     pub fn opens(&self) -> Instant {
         self.until.saturating_sub(BURST)
     }
 
-    /// It has had something that costs so much, however much that is.
+    /// Charges `cost` unconditionally.
     pub fn spend(&mut self, cost: Duration, now: Instant) {
         self.until = self.until.max(now) + cost;
     }
 }
 
-/// The allowances of all askers.
+/// A rate limiter keyed by client.
 #[derive(Debug)]
 pub struct Limiter<K> {
     allowances: BTreeMap<K, Allowance>,
@@ -52,13 +52,13 @@ impl<K> Default for Limiter<K> {
 }
 
 impl<K: Ord> Limiter<K> {
-    /// From when on an asker may have more.
+    /// Returns the earliest time at which the client may do more work.
     #[must_use]
     pub fn opens(&self, who: &K) -> Instant {
         self.allowances.get(who).map(Allowance::opens).unwrap_or_default()
     }
 
-    /// An asker has had something that costs so much.
+    /// Charges `cost` to a client unconditionally.
     pub fn spend(&mut self, who: K, cost: Duration, now: Instant) {
         if self.allowances.len() >= MANY {
             self.allowances.retain(|_, allowance| allowance.until > now);
@@ -66,8 +66,8 @@ impl<K: Ord> Limiter<K> {
         self.allowances.entry(who).or_default().spend(cost, now);
     }
 
-    /// How long an asker has to wait for something that costs so much. None: for longer than `patience`; then it does
-    /// not get it, and has spent nothing.
+    /// Charges `cost` and returns how long the client must wait. Returns `None` without charging if
+    /// the wait would exceed `patience`.
     pub fn admit(
         &mut self,
         who: K,
@@ -91,7 +91,7 @@ mod tests {
     const COST: Duration = Duration::from_millis(50);
 
     #[test]
-    fn one_that_never_stops_gets_its_share_and_the_others_do_not_wait() {
+    fn greedy_client_is_limited_without_delaying_others() {
         let (mut limiter, patience) = (Limiter::default(), Duration::from_millis(100));
         let mut had = 0;
         let begin = Duration::from_secs(100);
@@ -102,12 +102,12 @@ mod tests {
                 assert_eq!(limiter.admit("modest", COST, patience, now), Some(Duration::ZERO));
             }
         }
-        // The burst, then 20 a second, and those that still wait.
+        // The burst, plus 20 per second, plus the requests that are still waiting.
         assert!((300..=305).contains(&had), "{had}");
     }
 
     #[test]
-    fn who_has_been_quiet_is_forgotten_and_who_has_not_is_not() {
+    fn evicts_only_idle_clients() {
         let (mut limiter, now) = (Limiter::default(), Duration::from_secs(100));
         limiter.spend(0, Duration::from_secs(600), now);
         for who in 1..=5000 {

@@ -1,7 +1,7 @@
-//! An agent's session, as far as it is the node's assignments: first everything that the node is to know, then
-//! what is new for it, and tasks that take connections are told to stop only when no other node sends them any.
+//! The assignment stream of an agent session: a full snapshot followed by deltas. A task that
+//! accepts connections is only told to stop once other nodes have stopped routing to it.
 //!
-//! Who drives it says when something may be new ([`Catalog::observe`]) and carries the messages.
+//! The caller signals possible changes ([`Catalog::observe`]) and transports the messages.
 
 mod acked_versions;
 
@@ -18,10 +18,11 @@ use crate::store::Store;
 
 pub use acked_versions::InForce;
 
-/// A node that does not answer holds nobody up for longer.
+/// Maximum time that a task's shutdown waits for other nodes to acknowledge its removal from load
+/// balancing.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// What one agent has been told.
+/// The assignments sent to one agent so far.
 #[derive(Debug)]
 pub struct Session {
     node: NodeId,
@@ -29,19 +30,19 @@ pub struct Session {
     /// See [`Catalog::own_part_of`].
     own_part: u64,
     sequence: u64,
-    /// Tasks that are to stop and are not told so yet.
+    /// Tasks whose shutdown has not been sent yet.
     held: BTreeMap<TaskId, Held>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Held {
-    /// Of the commit by which it is to stop.
+    /// Version of the commit that requested the shutdown.
     version: u64,
     until: Instant,
 }
 
 impl Session {
-    /// A session begins, with the first message to the agent.
+    /// Starts a session and returns it with the initial full snapshot.
     #[must_use]
     pub fn begin(store: &Store, catalog: &Catalog, node: NodeId) -> (Self, v1::Assignments) {
         let known = Assignments::of(store, catalog, node);
@@ -51,8 +52,8 @@ impl Session {
         (Self { node, known, own_part, sequence: 1, held: BTreeMap::new() }, first)
     }
 
-    /// The next message, when there is something new; store and catalog are of the same commit.
-    /// `others_know` says whether all other nodes go by what a commit has changed.
+    /// Returns the next delta, if anything changed. `store` and `catalog` must be at the same
+    /// commit. `others_know` reports whether all other nodes have applied a given store version.
     pub fn next(
         &mut self,
         store: &Store,
@@ -61,7 +62,7 @@ impl Session {
         others_know: impl Fn(u64) -> bool,
     ) -> Option<v1::Assignments> {
         let own_part = catalog.own_part_of(self.node);
-        // Mostly something has begun or ended elsewhere, and no look at the node's own tasks is needed.
+        // Fast path: usually only other nodes' tasks have changed.
         let is_known = own_part == self.own_part && self.held.is_empty();
         self.own_part = own_part;
         let next = match is_known {
@@ -77,7 +78,8 @@ impl Session {
         Some(v1::Assignments { sequence: self.sequence, ..told })
     }
 
-    /// All that the node is to know, but that tasks which are to stop are as it knows them until others know.
+    /// Recomputes the assignments, withholding shutdowns that other nodes have not acknowledged
+    /// yet.
     fn anew(
         &mut self,
         store: &Store,
@@ -100,13 +102,13 @@ impl Session {
         next
     }
 
-    /// When to ask for the next message whatever happens until then; none when nothing is held back.
+    /// Returns when the first withheld shutdown times out, or `None` if there is none.
     #[must_use]
     pub fn held_until(&self) -> Option<Instant> {
         self.held.values().map(|held| held.until).min()
     }
 
-    /// Whether something that is held back need not be any more.
+    /// Returns whether any withheld shutdown can now be sent.
     pub fn can_go_on(&self, others_know: impl Fn(u64) -> bool) -> bool {
         self.held.values().any(|held| others_know(held.version))
     }

@@ -1,8 +1,7 @@
-//! What nodes have said of their tasks and of themselves, on its way into the store.
+//! Queues task status and inventory reports from nodes and batches them into store changes.
 //!
-//! Of everything the newest waits, however often it is said, and what the store has already is not written again. A node
-//! that says something new all the time has it written now and then: the others' reports and people's changes do not
-//! wait behind it.
+//! Only the latest report per object is queued, and unchanged reports are not written. Writes are
+//! rate-limited per node, so that a noisy node cannot delay other nodes' reports or user changes.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -17,21 +16,21 @@ use crate::dispatch::status_validation::{self, ObservedError, is_news};
 use crate::node;
 use crate::store::{Change, Seen, Store};
 
-/// Changes in one entry of the log, and their bytes, but for the last change: a larger one would hold up what comes
-/// after it.
+/// Maximum number of changes per Raft entry. `LARGEST` limits their size, though the last change
+/// may exceed it. Larger entries would delay later writes.
 const MOST: usize = 1000;
 const LARGEST: usize = 1 << 20;
-/// What it costs a node that something of it is written, beside its bytes.
+/// Fixed rate limit cost of one write, in addition to the cost of its bytes.
 const WRITE: Duration = Duration::from_millis(50);
 
-/// What is to be written now.
+/// A batch of reports that is ready to commit.
 #[derive(Debug, Default)]
 pub struct Batch {
-    /// For one entry of the log. They have no versions, and stand against nothing.
+    /// Changes for one Raft entry. They are unversioned and never conflict.
     pub changes: Vec<Change>,
-    /// Nodes that say what is not kept.
+    /// Nodes whose reports were rejected, with the error.
     pub refused: Vec<(NodeId, ObservedError)>,
-    /// Of the changes.
+    /// Encoded size of the changes in bytes.
     bytes: usize,
 }
 
@@ -41,15 +40,16 @@ impl Batch {
     }
 }
 
-/// What waits.
+/// The queue of reports that are not yet written.
 #[derive(Debug, Default)]
 pub struct Reports {
-    /// The two have allowances of their own: a node with thousands of volumes is to be heard on its tasks.
+    /// Task reports. They are rate-limited separately from inventories, so that a large volume list
+    /// cannot delay them.
     tasks: Line<BTreeMap<TaskId, TaskStatus>>,
     inventories: Line<Inventory>,
 }
 
-/// What waits of each node.
+/// A rate-limited queue with one pending item per node.
 #[derive(Debug)]
 struct Line<T> {
     waiting: BTreeMap<NodeId, T>,
@@ -63,7 +63,7 @@ impl<T> Default for Line<T> {
 }
 
 impl<T> Line<T> {
-    /// The nodes whose turn it is, first those that have had none for the longest time.
+    /// Returns the nodes that may write now, least recently served first.
     fn due(&self, now: Instant) -> Vec<NodeId> {
         let nodes = self.waiting.keys().map(|node| (self.limiter.opens(node), *node));
         let mut due: Vec<_> = nodes.filter(|(opens, _)| *opens <= now).collect();
@@ -77,12 +77,13 @@ impl<T> Line<T> {
 }
 
 impl Reports {
-    /// A node's session begins with what its host has: what an earlier one has said of that is old.
+    /// Discards a node's pending inventory when it opens a new session, which supersedes it.
     pub fn begin(&mut self, node: NodeId) {
         self.inventories.waiting.remove(&node);
     }
 
-    /// A node says how tasks are. It is heard on its own, and on nobody else's. `clock` shows the manager's time.
+    /// Queues task status updates from `node`, ignoring tasks of other nodes. `clock` is the
+    /// manager's current time.
     pub fn note_tasks(
         &mut self,
         store: &Store,
@@ -102,12 +103,12 @@ impl Reports {
         }
     }
 
-    /// A node says what decides which tasks it can have.
+    /// Queues a node's inventory, replacing any pending inventory.
     pub fn note_inventory(&mut self, node: NodeId, inventory: Inventory) {
         self.inventories.waiting.insert(node, inventory);
     }
 
-    /// Takes what is to be written now. `store` has all that was taken before and is written.
+    /// Dequeues the next batch. `store` must include all previously committed batches.
     pub fn take(&mut self, store: &Store, now: Instant) -> Batch {
         let mut batch = Batch::default();
         for node in self.tasks.due(now) {
@@ -129,7 +130,7 @@ impl Reports {
         batch
     }
 
-    /// When there may be more to take; none while nothing waits.
+    /// Returns when the next batch may be ready, or `None` if the queue is empty.
     #[must_use]
     pub fn next_turn(&self) -> Option<Instant> {
         let turns = [self.tasks.next_turn(), self.inventories.next_turn()];
@@ -172,7 +173,7 @@ impl Reports {
         let Some(old) = store.node(id) else { return };
         let mut write = |seen| batch.changes.push(Change::Observe { node: id, seen });
         match node::with_inventory(old, inventory) {
-            // That is known.
+            // Nothing changed.
             Ok(None) => return,
             Ok(Some(new)) => {
                 if new.description.volumes != old.description.volumes {

@@ -1,5 +1,5 @@
-//! What nodes say of themselves and of their tasks, judged once before it is written: a node of bad
-//! faith, or one with a wrong clock, harms nobody but its own tasks.
+//! Validates and sanitizes node reports before they are stored, so that a malicious node or a wrong
+//! clock only affects that node's own tasks.
 
 use std::time::SystemTime;
 
@@ -9,35 +9,35 @@ use shoal_proto::v1::{Health, NodeDescription, PortSpec, TaskState, TaskStatus};
 
 use crate::store::Task;
 
-/// Bytes of a word for people at the most.
+/// Maximum length of a status message in bytes.
 pub(crate) const LONGEST_TEXT: usize = 4096;
-/// Bytes of a name or an address at the most.
+/// Maximum length of a name or address in bytes.
 pub(crate) const LONGEST_NAME: usize = 253;
-/// Bytes of all that a node says of itself: some ten thousand volumes.
+/// Maximum encoded size of a node description in bytes. Enough for tens of thousands of volumes.
 const LARGEST_DESCRIPTION: usize = 1 << 20;
 
-/// A node says what can't be kept.
+/// An invalid report from a node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ObservedError {
-    /// More than any node has.
+    /// The node description exceeds the size limit.
     #[error(
-        "the node says {size} bytes of itself, its volumes among them, and {LARGEST_DESCRIPTION} are kept \
-         of each; remove volumes or labels that it does not need"
+        "the node description, including its volume list, is {size} bytes and exceeds the limit \
+         of {LARGEST_DESCRIPTION}; remove unneeded volumes or labels"
     )]
     TooMuch {
-        /// Bytes of it.
+        /// Encoded size in bytes.
         size: usize,
     },
-    /// A name or an address of another form.
-    #[error("{what} of a node has up to {LONGEST_NAME} bytes, all of which can be printed")]
+    /// A name or address is too long or contains control characters.
+    #[error("{what} of a node must be printable and at most {LONGEST_NAME} bytes long")]
     Name {
-        /// Which of both.
+        /// Description of the invalid field.
         what: &'static str,
     },
 }
 
-/// A report of a task as it is kept; none when it says nothing that an agent can say. Times are of the
-/// past by the manager's clock: what waits for a time after them would else wait for the node's.
+/// Sanitizes a task status report. Returns `None` if agents may not report that state. Future
+/// timestamps are clamped to the manager's clock, so that a node's clock cannot delay timers.
 #[must_use]
 pub fn status(task: &Task, report: TaskStatus, now: SystemTime) -> Option<TaskStatus> {
     let state = TaskState::try_from(report.state).ok()?;
@@ -49,7 +49,7 @@ pub fn status(task: &Task, report: TaskStatus, now: SystemTime) -> Option<TaskSt
         _ if task.state() == state => task.status.since.unwrap_or_else(|| timestamp(now)),
         _ => timestamp(now),
     });
-    // Each is for one of those that the node was to pick a number for, and that number is all that it says.
+    // Accept only the port numbers, and only for ports that the node was meant to assign.
     let left = task.ports.iter().filter(|port| port.is_left_to_node());
     let picked = left.zip(report.ports.iter().map(|said| said.published_port));
     let picked = picked.filter(|(_, number)| (1..=u32::from(u16::MAX)).contains(number));
@@ -67,19 +67,21 @@ pub fn status(task: &Task, report: TaskStatus, now: SystemTime) -> Option<TaskSt
     })
 }
 
-/// Whether a task is further by that report, or otherwise than before. States only go up, and the last one stays.
+/// Returns whether a report should replace the stored status. States only increase, and terminal
+/// states are final.
 #[must_use]
 pub fn is_news(known: &TaskStatus, said: &TaskStatus) -> bool {
     said.state() >= known.state() && !known.state().is_terminal() && said != known
 }
 
-/// Whether a node's description may be kept.
+/// Validates a node description.
 ///
 /// # Errors
-/// It is too large, or has what can't be printed where people read it.
+///
+/// Returns an error if it is too large or a displayed field contains control characters.
 pub fn check_description(description: &NodeDescription) -> Result<(), ObservedError> {
-    check_name("the version of the agent", &description.agent_version)?;
-    check_name("the version of the kernel", &description.kernel_version)?;
+    check_name("the agent version", &description.agent_version)?;
+    check_name("the kernel version", &description.kernel_version)?;
     check_name("the operating system", &description.operating_system)?;
     match description.encoded_len() {
         size if size > LARGEST_DESCRIPTION => Err(ObservedError::TooMuch { size }),
@@ -87,10 +89,11 @@ pub fn check_description(description: &NodeDescription) -> Result<(), ObservedEr
     }
 }
 
-/// Whether a node's name or address may be kept; an empty one says nothing.
+/// Validates a node's name or address. Empty values are allowed.
 ///
 /// # Errors
-/// It is too long, or has what can't be printed.
+///
+/// Returns an error if the value is too long or contains control characters.
 pub fn check_name(what: &'static str, name: &str) -> Result<(), ObservedError> {
     match name.len() > LONGEST_NAME || name.contains(char::is_control) {
         true => Err(ObservedError::Name { what }),
@@ -98,7 +101,8 @@ pub fn check_name(what: &'static str, name: &str) -> Result<(), ObservedError> {
     }
 }
 
-/// So many bytes of it at the most; as a copy, for a text that is cut short keeps all of its room.
+/// Returns at most `most` bytes of `text`. Copies the string, because truncating in place would
+/// keep its capacity.
 pub(crate) fn cut(text: &str, most: usize) -> String {
     let end = (0..=most.min(text.len())).rfind(|end| text.is_char_boundary(*end));
     text[..end.unwrap_or(0)].to_owned()
@@ -130,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_says_nothing_of_its_version_that_a_terminal_acts_on() {
+    fn rejects_terminal_escapes_in_version() {
         let agent_version = "\u{1b}[2J".to_owned();
         assert!(
             check_description(&NodeDescription { agent_version, ..Default::default() }).is_err()
@@ -138,13 +142,13 @@ mod tests {
     }
 
     #[test]
-    fn a_text_that_is_cut_takes_no_more_room_than_it_has() {
+    fn truncation_releases_capacity() {
         let text = cut(&"ä".repeat(1000), 5);
         assert_eq!((text.as_str(), text.capacity()), ("ää", 4));
     }
 
     #[test]
-    fn no_report_is_of_the_future() {
+    fn clamps_future_timestamps() {
         for seconds in [i64::MIN, -1, 5, 1_000_000, 1_000_001, i64::MAX] {
             let kept = status(&assigned(), running(seconds), now()).unwrap();
             let kept = kept.since.unwrap();
@@ -154,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_ahead_makes_no_news_of_what_is_known() {
+    fn repeated_report_from_fast_clock_is_unchanged() {
         let mut task = assigned();
         task.status = status(&task, running(i64::MAX), now()).unwrap();
         let again = status(&task, running(i64::MAX), now() + Duration::from_secs(9));
@@ -162,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_port_the_node_says_the_number_alone() {
+    fn accepts_only_port_number_from_node() {
         let own =
             PortSpec { mode: PublishMode::Host.into(), target_port: 80, ..PortSpec::default() };
         let task = Task { ports: [own.clone()].into(), ..assigned() };
@@ -173,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_holds_what_an_agent_can_say() {
+    fn rejects_invalid_states_and_bounds_fields() {
         for state in [-1, 1, i32::MAX, TaskState::Remove.into()] {
             let report = TaskStatus { state, ..TaskStatus::default() };
             assert_eq!(status(&assigned(), report, now()), None, "{state}");

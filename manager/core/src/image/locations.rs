@@ -1,11 +1,12 @@
-//! Which nodes have which images, and which are getting parts of them: whom a node is sent to that needs one.
+//! Tracks which nodes have which images or are downloading blobs, to select sources for
+//! peer-to-peer transfers.
 //!
-//! It lives in the leader's memory alone. An agent says what it has when its session begins, and then what changes,
-//! so that a new leader soon knows again. A mistake here costs a question or a transfer and brings nobody a wrong
-//! image: whoever gets a blob checks it.
+//! This state lives only in the leader's memory. Agents report all their images when a session
+//! starts and send deltas afterward, so a new leader rebuilds it quickly. Stale data only costs an
+//! extra request or transfer, because downloaders verify every blob.
 //!
-//! Those who need the same blob at the same time stand in line for it. Each gets it from some who came before it, so that
-//! no two wait for each other, and only the first is sent to nobody and asks the registry.
+//! Nodes that need the same blob form a queue. Each downloads from nodes ahead of it, which
+//! prevents wait cycles. Only the first node pulls from the registry.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -18,60 +19,62 @@ use shoal_proto::v1::MountType;
 use crate::dispatch::liveness::Instant;
 use crate::store::Store;
 
-/// Nodes that one is sent to at once.
+/// Maximum number of sources returned for one request.
 pub const SOURCES: usize = 4;
-/// Of thousands that have a blob so many are looked at.
+/// Maximum number of candidates sampled from each set of nodes that have a blob.
 const WEIGHED: usize = 32;
-/// Manifests and indexes of a node that are remembered.
+/// Maximum number of manifests and indexes tracked per node.
 const MOST_IMAGES: usize = 1000;
-/// Blobs for which a node stands in line.
+/// Maximum number of download queues that one node can be in.
 const MOST_BLOBS: usize = 256;
-/// How long others are sent to a node for a blob that it has got. Then it has told of the image, or given it up.
+/// How long a node remains a source for a blob after downloading it. By then it has either reported
+/// the image or abandoned the pull.
 const REMEMBERED: Duration = Duration::from_secs(600);
-/// So many nodes keep an image that a service needs: one may be lost.
+/// Number of nodes that must keep an image that a service needs, so that one node can fail.
 const KEEPERS: usize = 2;
 
-/// The beginning of a digest: enough to find by it what is checked by all of it.
+/// A 128-bit digest prefix used for lookups. Content is still verified against the full digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ContentKey(u128);
 
 impl ContentKey {
-    /// Bytes of one.
+    /// Encoded length of a key in bytes.
     pub const LENGTH: usize = size_of::<u128>();
 
-    /// Of a digest as images have them, `sha256:9f86…`; none when it is no such thing.
+    /// Creates a key from a digest such as `sha256:9f86…`. Returns `None` if the digest is
+    /// malformed.
     #[must_use]
     pub fn of(digest: &str) -> Option<Self> {
         let (_, hex) = digest.split_once(':')?;
         u128::from_str_radix(hex.get(..2 * Self::LENGTH)?, 16).ok().map(Self)
     }
 
-    /// Several, one after the other.
+    /// Concatenates keys into a byte string.
     pub fn pack(keys: impl IntoIterator<Item = Self>) -> Vec<u8> {
         keys.into_iter().flat_map(|key| key.0.to_be_bytes()).collect()
     }
 
-    /// What [`Self::pack`] has packed; an end that is too short for one is left out.
+    /// Decodes the output of [`Self::pack`], ignoring an incomplete trailing key.
     pub fn unpack(bytes: &[u8]) -> impl Iterator<Item = Self> {
         let (keys, _) = bytes.as_chunks();
         keys.iter().map(|key| Self(u128::from_be_bytes(*key)))
     }
 }
 
-/// What a node looks for.
+/// A node's request for sources of a blob.
 #[derive(Debug, Clone)]
 pub struct Wanted {
-    /// The blob itself.
+    /// The requested blob.
     pub blob: ContentKey,
-    /// The manifest of the image that it is a part of.
+    /// The manifest that references the blob.
     pub manifest: Option<ContentKey>,
-    /// Nodes that did not serve.
+    /// Nodes to exclude because they failed to serve the blob.
     pub avoid: BTreeSet<NodeId>,
-    /// It can't have it elsewhere, and goes to the end of the line.
+    /// Whether the node's registry pull failed, which moves it to the end of the queue.
     pub is_last: bool,
 }
 
-/// A node that has a blob or is getting it, and where it is to be found.
+/// A node that has a blob or is downloading it, and that node's address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct Source {
@@ -79,19 +82,19 @@ pub struct Source {
     pub address: String,
 }
 
-/// One session's part: what earlier ones have said counts no more.
+/// Identifies a node's session, so that reports from earlier sessions are ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Told(u64);
 
-/// All nodes that have a session.
+/// Image locations and download queues for all connected nodes.
 #[derive(Debug, Default)]
 pub struct Holders {
     nodes: BTreeMap<NodeId, Member>,
     images: BTreeMap<ContentKey, BTreeSet<NodeId>>,
     lines: BTreeMap<ContentKey, BTreeMap<u64, Place>>,
-    /// Places of those who have got a blob, the oldest first.
+    /// Queue entries of completed downloads, oldest first.
     done: VecDeque<(Instant, ContentKey, u64)>,
-    /// No two sessions and no two places have the same number.
+    /// Last number assigned to a session or queue entry. Numbers are never reused.
     last: u64,
 }
 
@@ -101,23 +104,23 @@ struct Member {
     address: String,
     host: Option<IpAddr>,
     images: BTreeSet<ContentKey>,
-    /// Where it stands in which line.
+    /// The node's position in each blob's queue.
     places: BTreeMap<ContentKey, u64>,
-    /// How many are getting something from it.
+    /// Number of downloads that currently use this node as a source.
     busy: usize,
 }
 
-/// A node in the line for a blob.
+/// A node's entry in a blob's download queue.
 #[derive(Debug)]
 struct Place {
     node: NodeId,
     has: bool,
-    /// Whom it was sent to.
+    /// The sources assigned to this download.
     from: Vec<NodeId>,
 }
 
 impl Holders {
-    /// A node's session begins; it is to be found at that address (HOST:PORT).
+    /// Registers a new session for `node`, which is reachable at `address` (HOST:PORT).
     pub fn begin(&mut self, node: NodeId, address: &str) -> Told {
         self.forget(node);
         self.last += 1;
@@ -135,7 +138,7 @@ impl Holders {
         told
     }
 
-    /// A session is over.
+    /// Removes the node's state if the given session is still current.
     pub fn end(&mut self, node: NodeId, told: Told) {
         if self.nodes.get(&node).is_some_and(|member| member.told == told) {
             self.forget(node);
@@ -161,7 +164,7 @@ impl Holders {
         }
     }
 
-    /// Manifests and indexes that a node has now, and those that it has no more.
+    /// Records the manifests and indexes that a node has added or removed.
     pub fn note(
         &mut self,
         node: NodeId,
@@ -185,8 +188,9 @@ impl Holders {
         }
     }
 
-    /// Whom a node is to ask for a blob, the best first: near, not busy, and spread by `random`. Nobody: it is to get it
-    /// elsewhere. Others are sent to it from now on.
+    /// Returns sources for a blob, preferring idle and nearby nodes and breaking ties with
+    /// `random`. An empty result means that the node must use the registry. Also queues `node` as a
+    /// source for other nodes.
     pub fn seek(
         &mut self,
         node: NodeId,
@@ -201,14 +205,14 @@ impl Holders {
         let Some(place) = self.take_place(node, wanted.blob) else { return Vec::new() };
         let host = self.nodes.get(&node).and_then(|member| member.host);
         let mut found: Vec<_> = self.candidates(wanted, place, random).into_iter().collect();
-        // One that has done nothing yet is better than a neighbour that has its hands full.
+        // Prefer an idle distant node to a busy nearby node.
         let weigh = |(node, is_whole): &(NodeId, bool)| {
             let member = self.nodes.get(node).filter(|_| !wanted.avoid.contains(node))?;
             let is_far = !member.host.zip(host).is_some_and(|(one, other)| is_near(one, other));
             Some((member.busy / SOURCES, is_far, !is_whole, member.busy))
         };
         found.retain(|found| found.0 != node && weigh(found).is_some());
-        // Those that are as good as each other are in an order of their own each time.
+        // Break ties randomly.
         found.sort_by_key(|found| (weigh(found), found.0.bits() ^ random));
         found.truncate(SOURCES);
         let from: Vec<NodeId> = found.into_iter().map(|(node, _)| node).collect();
@@ -225,7 +229,8 @@ impl Holders {
         sources
     }
 
-    /// Some of those that have the blob, or are before that place in line; with whether they have it whole.
+    /// Samples nodes that have the blob or are ahead of `place` in its queue. The value is whether
+    /// the node has the complete blob.
     fn candidates(&self, wanted: &Wanted, place: u64, random: u128) -> BTreeMap<NodeId, bool> {
         let mut found = BTreeMap::new();
         let begin = NodeId::from_bits(random);
@@ -245,7 +250,7 @@ impl Holders {
         found
     }
 
-    /// The node's place in line: the one that it has, or the last.
+    /// Returns the node's position in the blob's queue, appending the node if necessary.
     fn take_place(&mut self, node: NodeId, blob: ContentKey) -> Option<u64> {
         let member = self.nodes.get(&node)?;
         if let Some(place) = member.places.get(&blob).copied() {
@@ -255,7 +260,7 @@ impl Holders {
                 self.relieve(&from);
                 return Some(place);
             }
-            // It has lost the blob: those behind it have theirs from others.
+            // The node had the blob but lost it, so it rejoins at the end of the queue.
             self.give_up(node, blob);
         } else if member.places.len() >= MOST_BLOBS {
             let oldest = member.places.iter().min_by_key(|(_, place)| **place);
@@ -269,7 +274,7 @@ impl Holders {
         Some(self.last)
     }
 
-    /// A node has got a blob, or does not look for it any more.
+    /// Records that a node finished or abandoned a blob download.
     pub fn ended(&mut self, node: NodeId, blob: ContentKey, has: bool, now: Instant) {
         self.forget_old(now);
         if !has {
@@ -292,7 +297,7 @@ impl Holders {
         }
     }
 
-    /// Takes a place out of its line; returns whose it was.
+    /// Removes a queue entry and returns its node.
     fn leave(&mut self, blob: ContentKey, place: u64) -> Option<NodeId> {
         let line = self.lines.get_mut(&blob)?;
         let own = line.remove(&place)?;
@@ -324,8 +329,8 @@ impl Holders {
         }
     }
 
-    /// Whether a node must keep an image, which has these manifests and indexes and these names there, because a service
-    /// needs it and too few others have it.
+    /// Returns whether `node` must keep an image because a service needs it and too few other nodes
+    /// have it. The image is identified by its manifest keys and its names on that node.
     #[must_use]
     pub fn is_needed(
         &self,
@@ -338,23 +343,24 @@ impl Holders {
         let is_meant = |document: &&ContentKey| is_named || needed.documents.contains(document);
         documents.iter().filter(is_meant).any(|document| {
             let Some(holders) = self.images.get(document) else { return true };
-            // The same ones whoever asks: no two rely on each other.
+            // Choose the keepers deterministically, so that two nodes never both delete their copy
+            // in reliance on each other.
             holders.len() <= KEEPERS || holders.iter().take(KEEPERS).any(|keeper| *keeper == node)
         })
     }
 }
 
-/// The images that services need, in all revisions that are kept: what a service can go back to is there.
+/// The images used by any retained service revision, so that rollbacks remain possible.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Needed {
-    /// Those that they are pinned to.
+    /// Digests of pinned images.
     documents: BTreeSet<ContentKey>,
-    /// Names in full of the others, which each node takes as it has them.
+    /// Fully qualified names of unpinned images, which each node resolves locally.
     names: BTreeSet<String>,
 }
 
 impl Needed {
-    /// By all services but those that are being removed.
+    /// Collects the images of all services that are not being removed.
     #[must_use]
     pub fn of(store: &Store) -> Self {
         let mut needed = Self::default();
@@ -381,7 +387,7 @@ impl Needed {
     }
 }
 
-/// Whether two hosts are in the same subnet, as far as addresses tell.
+/// Returns whether two addresses are in the same /24 (IPv4) or /64 (IPv6).
 fn is_near(one: IpAddr, other: IpAddr) -> bool {
     match (one, other) {
         (IpAddr::V4(one), IpAddr::V4(other)) => one.octets()[..3] == other.octets()[..3],

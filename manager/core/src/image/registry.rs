@@ -1,5 +1,5 @@
-//! What the cluster's registry has: manifests and tags, each a payload whose name tells what it is of. Blobs are
-//! the nodes'.
+//! Metadata of the cluster registry. Manifests and tags are stored as payloads named after their
+//! reference; blobs are stored on the nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,22 +8,23 @@ use shoal_proto::v1::PayloadKind;
 
 use crate::store::{Changes, Object, Payload, Store};
 
-/// A label of a manifest's: what it says that it is.
+/// Manifest label that holds the media type.
 pub const MEDIA_TYPE: &str = "media-type";
-/// The manifest that it is about, such as the image that it signs.
+/// Manifest label that holds the digest of the subject, such as the image that a signature refers
+/// to.
 pub const SUBJECT: &str = "subject";
-/// The manifests that it names, with spaces between: an index has one for each platform.
+/// Manifest label that holds the space-separated digests of an index's child manifests.
 pub const MANIFESTS: &str = "manifests";
 
-/// Bytes of a manifest at the most (distribution-spec 1.1, "Pushing Manifests").
+/// Maximum size of a manifest in bytes (distribution-spec 1.1, "Pushing Manifests").
 pub const MANIFEST_MOST: usize = 4 << 20;
-/// The same of a tag, or of what is kept of a user.
+/// Maximum size of a tag or registry user payload in bytes.
 pub(crate) const MOST: usize = 1024;
-/// Bytes of a name.
+/// Maximum length of a manifest or tag name in bytes.
 const NAME_MOST: usize = 512;
 
-/// Whether a manifest or a tag can be called so. What a repository or a tag may be called exactly, the registry
-/// has looked at.
+/// Returns whether `name` has the form of a manifest or tag payload name. The registry server
+/// enforces the full reference grammar.
 pub(crate) fn is_name(kind: PayloadKind, name: &str) -> bool {
     let mark = if kind == PayloadKind::Manifest { '@' } else { ':' };
     let is_plain = |part: &str| {
@@ -34,8 +35,9 @@ pub(crate) fn is_name(kind: PayloadKind, name: &str) -> bool {
     name.len() <= NAME_MOST && parts.is_some_and(|(name, rest)| is_plain(name) && is_plain(rest))
 }
 
-/// States the removal of the manifests that nothing names any more: no tag, no service as it is or was, and no
-/// manifest that stays. What is about one that stays does so too. Returns their names.
+/// Records the removal of manifests that are not referenced by a tag, a current or past service
+/// revision, or a retained manifest. Referrers of retained manifests are kept. Returns the removed
+/// names.
 pub fn prune(store: &Store, changes: &mut Changes) -> Vec<String> {
     let of = |kind| store.payloads().filter(move |payload| payload.kind() == kind);
     let mut left: BTreeMap<&str, &Arc<Payload>> =
@@ -62,13 +64,14 @@ pub fn prune(store: &Store, changes: &mut Changes) -> Vec<String> {
     left.into_keys().map(str::to_owned).collect()
 }
 
-/// The manifest that a tag means.
+/// Returns the name of the manifest that a tag points to.
 fn tagged(tag: &Payload) -> Option<String> {
     let (repository, _) = tag.spec.name.split_once(':')?;
     Some(format!("{repository}@{}", std::str::from_utf8(&tag.data).ok()?))
 }
 
-/// Digests that services have their images by, whatever those are called: a registry may have several names.
+/// Returns the image digests that services are pinned to. Names are ignored, because a registry may
+/// have several host names.
 fn used(store: &Store) -> BTreeSet<&str> {
     let specs = store.services().flat_map(|service| {
         store.revisions(service.id).map(|revision| &revision.spec).chain([&service.spec])
@@ -105,13 +108,13 @@ mod tests {
     }
 
     #[test]
-    fn manifests_go_that_neither_a_tag_nor_a_service_leads_to() {
+    fn prunes_unreferenced_manifests() {
         let mut cluster = Cluster::default();
         let at = |letter| format!("team/app@{}", digest(letter));
         let mut manifest = |letter, label: (&str, &str)| {
             keep(&mut cluster, PayloadKind::Manifest, &at(letter), label, "{}");
         };
-        // An index with an image, which is signed; what a service had; what nobody has.
+        // a-c: an index, its image and a signature. d: used by an old revision. e-f: unreferenced.
         let inner = format!("{} {}", digest('b'), digest('9'));
         manifest('a', (MANIFESTS, &inner));
         manifest('b', (MEDIA_TYPE, "x"));
@@ -142,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn names_say_what_they_are_of() {
+    fn validates_manifest_and_tag_names() {
         for (kind, name, is_fine) in [
             (PayloadKind::Tag, "team/app:1.0", true),
             (PayloadKind::Tag, "team/app", false),

@@ -1,6 +1,6 @@
-//! Logins at registries. One for a registry that all nodes are to use is a payload of its own; one that came
-//! with a service is that service's, and goes to nodes with tasks of it. It is no part of the spec: another one
-//! makes no new tasks.
+//! Registry credentials, stored as payloads. Cluster-wide credentials go to all nodes; a service's
+//! credentials only go to nodes that run its tasks. They are not part of the spec, so changing them
+//! does not replace tasks.
 
 use prost::Message as _;
 use shoal_proto::spec::image_name;
@@ -10,10 +10,10 @@ use crate::context::Context;
 use crate::payload;
 use crate::store::{Changes, Service, Store};
 
-/// Bytes of a login at the most. Some token services give out several thousand.
+/// Maximum size of encoded credentials in bytes. Some identity tokens are several kilobytes long.
 pub(crate) const MOST: usize = 64 * 1024;
 
-/// Whether it is a login at that registry.
+/// Returns whether `data` encodes credentials for `registry`, which must be a normalized name.
 pub(crate) fn is_at(registry: &str, data: &[u8]) -> bool {
     let login = RegistryLogin::decode(data);
     !registry.is_empty()
@@ -21,7 +21,8 @@ pub(crate) fn is_at(registry: &str, data: &[u8]) -> bool {
         && login.is_ok_and(|login| login.registry == registry)
 }
 
-/// Gives a service a login, beside what `changes` make of it. Without one it keeps what it has.
+/// Sets a service's registry credentials on top of any pending `changes`. `None` keeps the current
+/// credentials.
 pub fn give(
     store: &Store,
     service: &str,
@@ -66,7 +67,7 @@ mod tests {
         }
     }
 
-    /// The passwords that a node is told of.
+    /// Returns the passwords assigned to a node.
     fn told(cluster: &Cluster, number: u128) -> Vec<String> {
         let agent = Agent::expected(&cluster.store, NodeId::from_bits(number));
         let data = agent.payloads.into_values().map(|payload| payload.data);
@@ -82,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_services_login_is_where_its_tasks_are_and_another_makes_no_new_ones() {
+    fn service_credentials_follow_tasks_and_rotate_without_update() {
         let mut cluster = Cluster::default();
         cluster.put(node(1));
         cluster.put(node(2));
@@ -99,13 +100,13 @@ mod tests {
         assert_eq!(
             cluster.store.service_by_name("web").unwrap().login,
             web.login,
-            "it is the same"
+            "identical credentials reuse the payload"
         );
         give_web(&mut cluster, "two");
         assert_eq!(told(&cluster, 1), ["two"]);
         let changed = cluster.store.service_by_name("web").unwrap().clone();
         assert_eq!((changed.spec_version, cluster.store.revisions(web.id).count()), (1, 1));
-        assert_eq!(cluster.store.payloads().count(), 1, "the old one is forgotten");
+        assert_eq!(cluster.store.payloads().count(), 1, "the old credentials are deleted");
 
         cluster.report(task(1, &web, 1).id, TaskState::Failed);
         assert_eq!(told(&cluster, 1), [""; 0]);
@@ -115,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clusters_login_is_for_a_registry() {
+    fn cluster_credentials_must_match_registry() {
         let mut cluster = Cluster::default();
         let mut make = |name: &str, data: &[u8]| {
             let mut spec = PayloadSpec { name: name.to_owned(), ..PayloadSpec::default() };
@@ -135,6 +136,6 @@ mod tests {
             assert!(matches!(make(name, data), Err(PayloadError::Login { .. })), "{name}");
         }
         make("registry.lan", &data).unwrap();
-        assert_eq!(told(&cluster, 7), ["one"], "also one that comes later");
+        assert_eq!(told(&cluster, 7), ["one"], "nodes that join later also get the credentials");
     }
 }

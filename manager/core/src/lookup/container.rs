@@ -1,5 +1,5 @@
-//! What people call the container of a service's task: `web`, `shop_web`, `shop_web.2`, the name that a
-//! compose file gives it, or an id.
+//! Resolves the container of a service task from a name such as `web`, `shop_web` or `shop_web.2`,
+//! its compose `container_name`, or its ID.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,31 +10,31 @@ use shoal_proto::v1::TaskState;
 use super::LookupError;
 use crate::store::{Store, Task};
 
-/// So many are named where one has to be chosen.
+/// Maximum number of candidates listed in an ambiguity error.
 const MOST_NAMED: usize = 10;
 
-/// A task as far as its names go.
+/// The attributes of a task that are used for name resolution.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Named<'a> {
-    /// Its id.
+    /// The task ID.
     pub id: String,
-    /// Its service's full name.
+    /// The full service name.
     pub service: &'a str,
-    /// Its service's name in its stack.
+    /// The service name without the stack prefix.
     pub short: &'a str,
-    /// What a compose file calls its container (`container_name`); empty: nothing.
+    /// The compose `container_name`, or empty if unset.
     pub container: &'a str,
-    /// Its slot.
+    /// The slot number.
     pub slot: u64,
-    /// What is wanted of it.
+    /// The desired state.
     pub desired: TaskState,
-    /// Where it is.
+    /// The observed state.
     pub state: TaskState,
-    /// When it was made: the raft index of its first commit.
+    /// Raft index at which the task was created.
     pub made: u64,
 }
 
-/// How a task is meant, the nearest first.
+/// How a name matches a task, in order of precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Way {
     Id,
@@ -70,17 +70,18 @@ impl Named<'_> {
         }
     }
 
-    /// Which of a slot's tasks stands for it: one that runs, else the last that had a container.
+    /// Ranks the tasks of a slot: a running task wins, then the newest task that had a container.
     fn rank(&self) -> impl Ord + use<> {
         let begun = self.state >= TaskState::Starting && self.state != TaskState::Rejected;
         (self.state == TaskState::Running, begun, self.made)
     }
 }
 
-/// The one that a name or a whole id means.
+/// Finds the task in `tasks` that matches a name or full ID.
 ///
 /// # Errors
-/// None is called so, or several are.
+///
+/// Returns an error unless exactly one slot matches.
 pub fn named<'a, T>(
     text: &str,
     tasks: impl Iterator<Item = (Named<'a>, T)>,
@@ -89,7 +90,7 @@ pub fn named<'a, T>(
     let mut meant: Vec<(Way, Named<'a>, T)> = meant.collect();
     let nearest = meant.iter().map(|(way, ..)| *way).min();
     meant.retain(|(way, ..)| Some(*way) == nearest);
-    // Of slots that are gone only the past is left.
+    // Prefer active slots to slots that only have task history.
     let place = |one: &Named<'a>| (one.service, one.slot);
     let wanted = meant.iter().filter(|(_, one, _)| one.desired <= TaskState::Running);
     let wanted: BTreeSet<_> = wanted.map(|(_, one, _)| place(one)).collect();
@@ -112,16 +113,18 @@ pub fn named<'a, T>(
     }
 }
 
-/// The task whose container a name or a whole id means.
+/// Finds the task whose container matches a name or full ID.
 ///
 /// # Errors
-/// None is called so, or several are.
+///
+/// Returns an error unless exactly one slot matches.
 pub fn container<'a>(store: &'a Store, text: &str) -> Result<&'a Arc<Task>, LookupError> {
     named(text, store.tasks().map(|task| (of(store, task), task)))
 }
 
-/// Whether a service's containers are called so, be there any or not. Then it is not the beginning of an id: a task can end and
-/// begin until it has one that it likes.
+/// Returns whether `text` is a service's name, short name or container name, even if it has no
+/// tasks. Such a name must never be treated as an ID prefix, because a malicious task could restart
+/// until it gets a matching ID.
 #[must_use]
 pub fn is_services_name(store: &Store, text: &str) -> bool {
     store.services().any(|service| {
@@ -173,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_is_found_by_each_of_its_names_and_several_are_told() {
+    fn resolves_all_name_forms_and_reports_ambiguity() {
         use TaskState::{Failed, Running};
         let mut tasks = vec![
             task("shop_web", 1, Running),
@@ -192,15 +195,15 @@ mod tests {
             ("postgres.1", "shop_db1running"),
             ("shop_db", "shop_db1running"),
             ("cache", "cache1running"),
-            ("web", "web is the name of several containers: shop_web.1, shop_web.2; say which"),
-            ("db", "db is the name of several containers: blog_db.1, shop_db.1; say which"),
+            ("web", "web matches several containers: shop_web.1, shop_web.2; specify one of them"),
+            ("db", "db matches several containers: blog_db.1, shop_db.1; specify one of them"),
             ("shop_web.3", "no such container: shop_web.3"),
             ("shop", "no such container: shop"),
             ("", "no such container: "),
         ] {
             assert_eq!(found(&tasks, text), expected, "{text:?}");
         }
-        // One of its slots is gone, and has left its past.
+        // Slot 2 is no longer active and only has task history.
         for gone in &mut tasks[1..3] {
             gone.desired = TaskState::Shutdown;
         }

@@ -1,5 +1,5 @@
-//! What the store says of whether a node is there. Only changes between ready and down are written;
-//! the heartbeats in between are the leader's own affair ([`crate::dispatch::liveness`]).
+//! Node status transitions in the store. Only changes between ready and down are persisted;
+//! heartbeats are tracked in the leader's memory ([`crate::dispatch::liveness`]).
 
 use std::time::{Duration, SystemTime};
 
@@ -13,23 +13,22 @@ use crate::dispatch::status_validation::{
 };
 use crate::store::{Changes, Node, Seen, Store};
 
-/// A node that was lost and stays for this long is as good as any.
+/// How long a node must stay ready for its down count to be reset.
 const FORGIVEN: Duration = Duration::from_secs(600);
-/// A node that was lost twice gets no new tasks for this long, and for twice as long each time
-/// that it is lost again.
+/// How long a node gets no new tasks after going down twice. Doubles each further time.
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
 const LONGEST_PAUSE: Duration = Duration::from_secs(300);
-/// Ports of one node that others have; more tell nobody anything.
+/// Maximum number of port conflicts stored per node.
 const MOST_PORTS: usize = 256;
 
-/// What an agent says when it begins a session.
+/// The information that an agent sends when it opens a session.
 #[derive(Debug, Clone, Default)]
 pub struct Arrival {
     /// The node's name.
     pub name: String,
-    /// Where others find it.
+    /// The node's advertised address.
     pub address: String,
-    /// Its host.
+    /// Description of the host.
     pub description: NodeDescription,
     /// Why the node accepts no new tasks, or `None` if it accepts them.
     pub unschedulable_reason: Option<UnschedulableReason>,
@@ -40,7 +39,7 @@ fn sanitize(reason: &UnschedulableReason) -> UnschedulableReason {
     reason.condition().with_message(cut(&reason.message, LONGEST_TEXT))
 }
 
-/// States how a node is now, where that differs.
+/// Records the differences between `old` and `new`.
 pub fn note(old: &Node, new: Node, context: &Context<'_>, changes: &mut Changes) {
     if old.description != new.description {
         changes.observe(new.id, Seen::Description(Box::new(new.description.clone())));
@@ -48,17 +47,17 @@ pub fn note(old: &Node, new: Node, context: &Context<'_>, changes: &mut Changes)
     if old.status != new.status {
         changes.observe(new.id, Seen::Status(new.status.clone()));
     }
-    // Its name is one of the cluster's.
+    // The node name is part of the spec and must be unique, so it needs a versioned update.
     if old.spec != new.spec {
         changes.update(context, new);
     }
 }
 
-/// The node with what its agent says, ready.
+/// Returns the node marked as ready and updated with the agent's information.
 #[must_use]
 pub fn arrived(store: &Store, node: &Node, arrival: &Arrival, now: SystemTime) -> Node {
     let mut node = node.clone();
-    // Two nodes of one name could not be told apart, and who types the beginning of an id means that node.
+    // Ignore a name that equals another node's name or shadows a prefix of its ID.
     let is_taken = |name: &str| {
         let mut others = store.nodes().filter(|other| other.id != node.id);
         others.any(|other| other.spec.name == name || other.id.to_string().starts_with(name))
@@ -77,10 +76,11 @@ pub fn arrived(store: &Store, node: &Node, arrival: &Arrival, now: SystemTime) -
     node
 }
 
-/// The node with what its agent says has changed of it; none when that is known.
+/// Returns the node updated with an inventory report, or `None` if nothing changed.
 ///
 /// # Errors
-/// It says more than is kept of a node.
+///
+/// Returns an error if the report exceeds the limits for a node description.
 pub fn with_inventory(node: &Node, said: &Inventory) -> Result<Option<Node>, ObservedError> {
     let mut new = node.clone();
     new.description.volumes.clone_from(&said.volumes);
@@ -92,7 +92,7 @@ pub fn with_inventory(node: &Node, said: &Inventory) -> Result<Option<Node>, Obs
     Ok((new != *node).then_some(new))
 }
 
-/// The node when it was noted as lost and is there after all.
+/// Returns the node marked as ready again, after it was marked down despite having a session.
 #[must_use]
 pub fn revived(node: &Node, now: SystemTime) -> Node {
     let mut node = node.clone();
@@ -102,7 +102,7 @@ pub fn revived(node: &Node, now: SystemTime) -> Node {
     node
 }
 
-/// The node when its agent has been silent for too long.
+/// Returns the node marked as down after a heartbeat timeout.
 #[must_use]
 pub fn lost(node: &Node, now: SystemTime) -> Node {
     let mut node = node.clone();
@@ -110,14 +110,15 @@ pub fn lost(node: &Node, now: SystemTime) -> Node {
     let forgiven = stayed.is_some_and(|stayed| stayed >= FORGIVEN);
     node.status.losses = if forgiven { 1 } else { node.status.losses.saturating_add(1) };
     node.status.set_state(NodeState::Down);
-    node.status.message = "its agent has not been heard of".to_owned();
+    node.status.message = "heartbeat timed out".to_owned();
     node.status.unschedulable_reason = None;
     node.status.taken_ports.clear();
     node.status.changed_at = Some(timestamp(now));
     node
 }
 
-/// Until when a node that comes and goes gets no new tasks; none when it may have them.
+/// Returns the time until which a flapping node gets no new tasks, or `None` if it is not in
+/// backoff.
 #[must_use]
 pub fn unsteady_until(node: &Node, now: SystemTime) -> Option<SystemTime> {
     if node.status.state() != NodeState::Ready || node.status.losses < 2 {
@@ -126,7 +127,7 @@ pub fn unsteady_until(node: &Node, now: SystemTime) -> Option<SystemTime> {
     let back = system_time(node.status.changed_at.as_ref()?);
     let doublings = (node.status.losses - 2).min(16);
     let until = back + (FIRST_PAUSE * 2u32.pow(doublings)).min(LONGEST_PAUSE);
-    // A time ahead is of a clock that was wrong, and would keep the node out until then.
+    // Ignore future timestamps from a wrong clock, which would extend the backoff.
     (back <= now && until > now).then_some(until)
 }
 
@@ -148,10 +149,10 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_comes_and_goes_gets_nothing_new_for_longer_each_time() {
+    fn flapping_node_backoff_grows() {
         let node = lost(&node(1), at(0));
         let node = back(&node, at(10));
-        assert_eq!(unsteady_until(&node, at(10)), None, "once can happen to any");
+        assert_eq!(unsteady_until(&node, at(10)), None, "a single outage causes no backoff");
         let node = back(&lost(&node, at(20)), at(30));
         assert_eq!(unsteady_until(&node, at(30)), Some(at(40)));
         assert_eq!(unsteady_until(&node, at(40)), None);
@@ -159,17 +160,17 @@ mod tests {
         assert_eq!(unsteady_until(&node, at(60)), Some(at(80)));
         assert_eq!(unsteady_until(&node, at(59)), None, "the clock was ahead");
         let node = back(&lost(&node, at(60 + 600)), at(700));
-        assert_eq!(unsteady_until(&node, at(700)), None, "it had stayed for ten minutes");
+        assert_eq!(unsteady_until(&node, at(700)), None, "ten stable minutes reset the backoff");
     }
 
     #[test]
-    fn a_session_that_begins_anew_changes_no_times() {
+    fn reconnect_keeps_timestamps() {
         let node = back(&lost(&node(1), at(0)), at(10));
         assert_eq!(back(&node, at(20)), node);
     }
 
     #[test]
-    fn what_an_agent_says_later_is_taken_once() {
+    fn inventory_is_bounded_and_idempotent() {
         let taken = TakenPort { port: 8080, holder: "x".repeat(1000), ..TakenPort::default() };
         let said = Inventory {
             volumes: vec!["data".to_owned()],
@@ -183,14 +184,14 @@ mod tests {
         );
         let kept = &new.status.taken_ports;
         assert_eq!((kept.len(), kept[0].holder.len()), (MOST_PORTS, LONGEST_NAME));
-        assert!(lost(&new, at(0)).status.taken_ports.is_empty(), "nobody knows any more");
+        assert!(lost(&new, at(0)).status.taken_ports.is_empty(), "port conflicts are cleared when a node goes down");
         assert_eq!(with_inventory(&new, &said), Ok(None));
         let all = Inventory { volumes: vec!["x".repeat(1000); 2000], ..Inventory::default() };
         assert!(with_inventory(&new, &all).is_err());
     }
 
     #[test]
-    fn a_taken_name_stays_the_others() {
+    fn node_cannot_take_another_nodes_name() {
         let mut cluster = crate::testing::Cluster::default();
         cluster.put(node(1));
         cluster.put(node(2));

@@ -4,11 +4,11 @@ use crate::testing::{Cluster, node, placed, service, task};
 use shoal_proto::v1::{ClusterState, TaskState};
 
 fn by_name<'a>(store: &'a Store, name: &str) -> &'a Node {
-    store.nodes().find(|node| node.spec.name == name).expect("the node is there")
+    store.nodes().find(|node| node.spec.name == name).expect("the node exists")
 }
 
 #[test]
-fn labels_and_availability_change_and_the_rest_stays() {
+fn update_changes_only_labels_and_availability() {
     let mut cluster = Cluster::default();
     let mut worker = node(1);
     worker.spec.labels.insert("old".to_owned(), "1".to_owned());
@@ -35,7 +35,7 @@ fn labels_and_availability_change_and_the_rest_stays() {
 }
 
 #[test]
-fn a_node_goes_when_it_is_down_or_by_force_and_its_tasks_with_it() {
+fn forced_removal_deletes_node_and_tasks() {
     let mut cluster = Cluster::default();
     let web = service(1, "web", 1);
     cluster.put(node(1));
@@ -55,7 +55,7 @@ fn a_node_goes_when_it_is_down_or_by_force_and_its_tasks_with_it() {
 }
 
 #[test]
-fn a_node_is_refused_as_long_as_a_certificate_of_an_earlier_setting_is_good() {
+fn revocation_covers_previous_certificate_validity() {
     let (mut cluster, year) = (Cluster::default(), Duration::from_hours(365 * 24));
     let former_validity = Some(shoal_proto::api::time::proto_duration(year));
     let state = ClusterState { former_validity, ..ClusterState::default() };
@@ -72,7 +72,7 @@ fn a_node_is_refused_as_long_as_a_certificate_of_an_earlier_setting_is_good() {
     );
 }
 
-/// So many managers, of which the ones named are down, and a worker: node 9.
+/// Creates `count` managers, with those in `down` marked as down, and worker node 9.
 fn managers(count: u128, down: &[u128]) -> Cluster {
     let mut cluster = Cluster::default();
     for number in 1..=count {
@@ -96,14 +96,14 @@ fn set_role(cluster: &mut Cluster, name: &str, role: NodeRole) -> Result<(), Nod
 }
 
 #[test]
-fn a_promoted_node_gets_a_number_that_none_has_and_a_demoted_one_loses_it() {
+fn promotion_assigns_and_demotion_clears_raft_id() {
     let mut cluster = managers(1, &[]);
     set_role(&mut cluster, "node-9", NodeRole::Manager).unwrap();
     let id = by_name(&cluster.store, "node-9").raft_id;
     assert!(id.is_some_and(|id| id.get() > 1));
     set_role(&mut cluster, "node-9", NodeRole::Worker).unwrap();
     let demoted = by_name(&cluster.store, "node-9");
-    assert_eq!(demoted.present_role(), NodeRole::Manager, "the others have not let it go");
+    assert_eq!(demoted.present_role(), NodeRole::Manager, "the node is still a Raft member");
     let members = |ids: &[u64]| ids.iter().copied().collect();
     let still = members(&[1, id.unwrap().get()]);
     let (_, changes) = cluster.propose(|store, context, changes| {
@@ -123,7 +123,7 @@ fn a_promoted_node_gets_a_number_that_none_has_and_a_demoted_one_loses_it() {
 }
 
 #[test]
-fn a_change_that_would_lose_the_quorum_is_refused() {
+fn rejects_role_change_that_loses_quorum() {
     let demote = |cluster: &mut Cluster, name| set_role(cluster, name, NodeRole::Worker);
     let only = demote(&mut managers(1, &[]), "node-1");
     assert!(matches!(only, Err(NodeError::LastManager { .. })));
@@ -135,7 +135,7 @@ fn a_change_that_would_lose_the_quorum_is_refused() {
 }
 
 #[test]
-fn of_two_promoted_at_once_one_sees_that_there_are_enough() {
+fn concurrent_promotions_respect_manager_limit() {
     let mut cluster = managers(6, &[]);
     cluster.put(node(8));
     cluster.put(store::Cluster { meta: Meta::default(), state: ClusterState::default() });
@@ -149,12 +149,12 @@ fn of_two_promoted_at_once_one_sees_that_there_are_enough() {
     let [one, other] = ["node-8", "node-9"].map(|name| promote(&mut cluster, name).unwrap());
     cluster.apply(one);
     let index = cluster.store.version() + 1;
-    assert!(cluster.store.apply(index, other).is_err(), "both can't be");
+    assert!(cluster.store.apply(index, other).is_err(), "concurrent promotions must conflict");
     assert_eq!(promote(&mut cluster, "node-9"), Err(NodeError::TooMany));
 }
 
 #[test]
-fn a_manager_goes_by_force_alone_and_only_when_enough_are_left() {
+fn manager_removal_requires_force_and_quorum() {
     let try_it = |cluster: &mut Cluster, name, force| {
         let (done, _) = cluster.propose(|store, context, changes| {
             remove(store, by_name(store, name), force, context, changes)

@@ -1,4 +1,4 @@
-//! Jobs with a schedule: whether a run is due, and whether it may begin.
+//! Decides whether a scheduled job's run is due and may start.
 
 use std::time::SystemTime;
 
@@ -10,28 +10,29 @@ use crate::cron_schedule::Schedule;
 use crate::revision;
 use crate::store::{Service, Store};
 
-/// What comes of the schedule now.
+/// The result of evaluating a job's schedule.
 pub(super) enum Look {
-    /// Nothing before that time.
+    /// Nothing to do until the given time.
     Wait(Option<SystemTime>),
-    /// The service is another.
+    /// The service with its updated job status.
     Changed(Box<Service>),
 }
 
 pub(super) fn look(store: &Store, service: &Service, context: &Context<'_>) -> Look {
     let Some(spec) = &service.spec.schedule else { return Look::Wait(None) };
-    // One that can't be read was refused when it came.
+    // Invalid schedules are rejected when the spec is validated.
     let Ok(schedule) = Schedule::of(spec) else { return Look::Wait(None) };
     let mut new = service.clone();
-    // What was due before it had this schedule is not made up for.
+    // Do not catch up on runs that were due before this schedule was set.
     let revisions = store.revisions(service.id).rev();
     let given = revisions.take_while(|revision| revision.spec.schedule.as_ref() == Some(spec));
     let given = given.last().map(|revision| system_time(&revision.meta.created_at));
     let handled = service.job.due_at.as_ref().map(system_time);
     let next = schedule.after(context.now);
     let from = match handled.or(given) {
-        // A clock that was ahead has said so: nothing would be due until then. Only what is due next may have
-        // been begun by a manager whose clock is a little ahead, and is not begun again.
+        // A future timestamp comes from a fast clock and would suppress all runs until then, so
+        // reset it. The exception is the next due time: a manager with slight skew may already have
+        // started that run.
         Some(last) if last > context.now && Some(last) != next => {
             new.job.due_at = Some(context.stamp());
             context.now
@@ -54,7 +55,7 @@ pub(super) fn look(store: &Store, service: &Service, context: &Context<'_>) -> L
     }
 }
 
-/// Begins the run that is due, or says why not.
+/// Starts the due run, or records why it was skipped.
 fn begin(service: &mut Service, due: SystemTime, context: &Context<'_>) {
     let Some(spec) = service.spec.schedule.clone() else { return };
     let is_going = service.job.iteration > 0 && service.job.ended_at.is_none();
@@ -65,12 +66,12 @@ fn begin(service: &mut Service, due: SystemTime, context: &Context<'_>) {
     } else if deadline.is_some_and(|deadline| late > deadline) {
         Some(format!("it was {} s late", late.as_secs()))
     } else if is_going && spec.concurrency() == ConcurrencyPolicy::Forbid {
-        Some(format!("run {} still went on", service.job.iteration))
+        Some(format!("run {} was still in progress", service.job.iteration))
     } else {
         None
     };
     match left_out {
         None => revision::begin_run(service, context),
-        Some(why) => service.job.message = format!("the run that was due last was left out: {why}"),
+        Some(why) => service.job.message = format!("the last scheduled run was skipped: {why}"),
     }
 }

@@ -1,5 +1,5 @@
-//! `depends_on`: a service's tasks are prepared at once and started when the services they
-//! depend on are far enough (compose specification, "depends_on"), on whatever node those run.
+//! Implements `depends_on` (compose specification, "depends_on"). Tasks are prepared immediately
+//! and started once their dependencies, on any node, meet their conditions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,12 +9,13 @@ use shoal_proto::v1::{Dependency, DependencyCondition, Health, TaskState};
 use super::global;
 use crate::store::{Service, ServiceMode, Slot, Store, Task};
 
-/// The first dependency that is not met, in words; none when the service may start.
+/// Describes the first unmet dependency. Returns `None` if the service may start.
 pub(super) fn unmet(store: &Store, service: &Service) -> Option<String> {
     never(store, service).or_else(|| first_unmet(store, service))
 }
 
-/// A dependency that can't be met, in words. Whether an image has a health check is known when a task of it runs.
+/// Describes a dependency that can never be met. A missing health check is only detected once a
+/// task of the dependency runs.
 pub(super) fn never(store: &Store, service: &Service) -> Option<String> {
     let mut required = service.spec.depends_on.iter().filter(|dependency| dependency.required);
     let unchecked = required.find(|dependency| {
@@ -25,10 +26,10 @@ pub(super) fn never(store: &Store, service: &Service) -> Option<String> {
         dependency.condition() == DependencyCondition::Healthy
             && other.is_some_and(|other| newest(store, other).any(is_unchecked))
     })?;
-    Some(format!("waits for {} to be healthy, which has no health check", unchecked.service))
+    Some(format!("waiting for {} to be healthy, but it has no health check", unchecked.service))
 }
 
-/// Its tasks that are of what was asked for last.
+/// Returns the tasks of the service's current spec version or job run.
 fn newest<'a>(store: &'a Store, service: &'a Service) -> impl Iterator<Item = &'a Arc<Task>> {
     store.service_tasks(service.id).filter(|task| match service.is_job() {
         true => task.job_iteration == service.job.iteration,
@@ -45,7 +46,7 @@ fn first_unmet(store: &Store, service: &Service) -> Option<String> {
                 DependencyCondition::Healthy => "be healthy",
                 DependencyCondition::Completed => "complete",
             };
-            format!("waits for {} to {verb}", dependency.service)
+            format!("waiting for {} to {verb}", dependency.service)
         })
     })
 }
@@ -54,15 +55,15 @@ fn is_met(store: &Store, dependency: &Dependency) -> bool {
     let Some(other) = store.service_by_name(&dependency.service) else {
         return !dependency.required;
     };
-    // Whatever the condition, as in Compose: there is nothing to wait for.
+    // As in Compose, a dependency with zero replicas satisfies every condition.
     if other.mode() == ServiceMode::Replicated(0) {
         return true;
     }
-    // It runs when it is due, and is as far as it gets until then.
+    // A scheduled job counts as started even between runs.
     if other.spec.schedule.is_some() && dependency.condition() == DependencyCondition::Started {
         return true;
     }
-    // One that can do without the other waits until that has failed once.
+    // An optional dependency is only awaited until its first failure.
     let has_failed =
         |task: &Arc<Task>| matches!(task.state(), TaskState::Failed | TaskState::Rejected);
     if !dependency.required && newest(store, other).any(has_failed) {

@@ -1,9 +1,9 @@
-//! Tasks on nodes that are down: whether they may be replaced.
+//! Decides when tasks on down nodes may be replaced.
 //!
-//! A task that is fenced is replaced when its node has certainly given it up: the node was told, or
-//! could not be told for longer than the lease after which it stops such tasks by itself. That time
-//! counts from when this leader has first seen the node down, on a clock that nobody sets: clocks
-//! of managers differ, and jump.
+//! A fenced task is replaced only once it has certainly stopped: either its node has received the
+//! shutdown, or the node has been unreachable for longer than the fencing lease. The lease is
+//! measured on a monotonic clock from when this leader first saw the node down, because managers'
+//! wall clocks differ and can jump.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -14,29 +14,29 @@ use shoal_proto::v1::NodeState;
 use crate::settings::Settings;
 use crate::store::{Store, Task};
 
-/// A leader that was cut off may have renewed leases for so long after the next one began.
+/// Safety margin for leases that a partitioned leader renewed after its successor was elected.
 const MARGIN: Duration = Duration::from_secs(2);
 
-/// Since when nodes have been down, in the leader's memory.
+/// In-memory record of when this leader first saw each node down.
 #[derive(Debug, Default)]
 pub(super) struct Fences {
     down_since: BTreeMap<NodeId, Duration>,
     uptime: Duration,
 }
 
-/// What a task's node being down means for it.
+/// Whether a task is lost and may be replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Lost {
-    /// Its node is there, or it has ended.
+    /// The task is not lost: its node is up, or it has terminated.
     No,
-    /// It is fenced, and may run until then.
+    /// The task is fenced and may still be running until the given time.
     Until(SystemTime),
-    /// It may be replaced.
+    /// The task may be replaced.
     Gone,
 }
 
 impl Fences {
-    /// Notes which nodes are down. `uptime` counts from any origin on a clock that nobody sets.
+    /// Records which nodes are down. `uptime` must come from a monotonic clock.
     pub(super) fn observe(&mut self, store: &Store, uptime: Duration) {
         self.uptime = uptime;
         let is_down = |id: &NodeId| {
@@ -52,7 +52,7 @@ impl Fences {
         if !store.is_lost(task) {
             return Lost::No;
         }
-        // However little it has reported, it may have started since.
+        // Ignore the reported state: the task may have started since its last report.
         if !task.spec.fenced {
             return Lost::Gone;
         }
@@ -65,14 +65,14 @@ impl Fences {
     }
 }
 
-/// Why the task's successor waits.
+/// Returns the waiting message for the replacement of a fenced task.
 pub(super) fn words(store: &Store, task: &Task) -> String {
     let node = task.node.and_then(|node| store.node(node));
-    let name = node.map_or("its node", |node| node.spec.name.as_str());
+    let name = node.map_or("(unknown)", |node| node.spec.name.as_str());
     let typed = node.map_or_else(|| "NODE".to_owned(), |node| node.in_a_command());
     format!(
-        "waits until {name}, which is out of reach, has given up {}.{} by itself (fencing); \
-         \"ctl node rm --force {typed}\" says that it is dead",
+        "waiting for unreachable node {name} to stop {}.{} when its lease expires (fencing); if \
+         the node is dead, run \"ctl node rm --force {typed}\"",
         task.service_name, task.slot
     )
 }

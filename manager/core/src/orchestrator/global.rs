@@ -1,4 +1,4 @@
-//! Services with a task on each node: every node that fits has a slot of its own.
+//! Global services: one slot on each eligible node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use crate::context::Context;
 use crate::placement::Rules;
 use crate::store::{Changes, Node, Service, Slot, Store, Task};
 
-/// Which nodes are to have a task of a service: those that it says, and of them those where the services have one that
-/// it can only run beside.
+/// Determines the nodes that should run a global service: those that meet its placement rules and
+/// host the services that it is co-located with.
 #[derive(Debug, Default)]
 pub(super) struct Eligible<'a> {
     rules: Rules,
@@ -36,15 +36,15 @@ impl<'a> Eligible<'a> {
         takes && self.rules.broken(node).is_none() && self.hosts.lacking(node.id).is_none()
     }
 
-    /// Whether a node is to have a task of the service, of which it has none that goes on.
+    /// Returns whether a new task of the service should be created on `node`.
     pub(super) fn takes_new(&self, node: &Node) -> bool {
-        // Of a node that can't be reached nothing is wanted.
+        // Unreachable nodes get no new tasks.
         node.status.state() == NodeState::Ready && self.fits(node, false)
     }
 }
 
-/// One slot a node; a node keeps its slot's number. A node that is down keeps its slot as it is:
-/// its tasks may run on.
+/// Returns the desired slots, one per node with a stable slot number. Slots on down nodes are left
+/// untouched, because their tasks may still be running.
 pub(super) fn wanted(store: &Store, service: &Service, slots: &Slots<'_>) -> Wanted {
     let eligible = Eligible::of(store, service);
     let mut own: BTreeMap<NodeId, Slot> = BTreeMap::new();
@@ -67,7 +67,7 @@ pub(super) fn wanted(store: &Store, service: &Service, slots: &Slots<'_>) -> Wan
         if !eligible.fits(node, slot.is_some()) {
             continue;
         }
-        // It gets no other task: it can neither be updated nor run again.
+        // A paused node gets no new tasks, so its slot is neither updated nor restarted.
         if node.spec.availability() == NodeAvailability::Pause {
             wanted.asleep.extend(slot);
             wanted.paused.extend(slot);
@@ -84,8 +84,8 @@ pub(super) fn wanted(store: &Store, service: &Service, slots: &Slots<'_>) -> Wan
     wanted
 }
 
-/// Stops the tasks of a slot whose node is drained or does not fit any more, and says whether it is one: the node keeps their
-/// files in case it fits again.
+/// Stops a slot's tasks and marks them dormant if their node is drained or ineligible, so that the
+/// node keeps their storage. Returns whether the slot is dormant.
 pub(super) fn put_by(
     store: &Store,
     service: &Service,
@@ -108,7 +108,7 @@ pub(super) fn put_by(
     true
 }
 
-/// Nodes that are to have a task of the service: of those that can be reached.
+/// Counts the ready nodes that should run a task of the service.
 pub(super) fn count(store: &Store, service: &Service) -> u64 {
     let eligible = Eligible::of(store, service);
     let paused: BTreeSet<NodeId> = store
@@ -120,26 +120,26 @@ pub(super) fn count(store: &Store, service: &Service) -> u64 {
     nodes.filter(|node| eligible.fits(node, paused.contains(&node.id))).count() as u64
 }
 
-/// Why a task's slot is not wanted any more.
+/// Returns the stop reason for a task whose node is no longer eligible.
 pub(super) fn words(store: &Store, service: &Service, node: Option<NodeId>) -> String {
     let Eligible { rules, hosts } = Eligible::of(store, service);
     let node = node.and_then(|node| store.node(node));
     let is_drained = node.is_some_and(|node| node.spec.availability() == NodeAvailability::Drain);
     let fit = node.filter(|node| rules.broken(node).is_none());
     match fit.and_then(|node| hosts.lacking(node.id)) {
-        _ if is_drained => "its node is drained".to_owned(),
-        Some(other) => format!("its node has no task of {other} any more, which it runs beside"),
-        None => "its node does not meet the constraints any more".to_owned(),
+        _ if is_drained => "node is drained".to_owned(),
+        Some(other) => format!("node no longer has a task of co-located service {other}"),
+        None => "node no longer meets the placement constraints".to_owned(),
     }
 }
 
-/// Why no node is to have a task of the service.
+/// Explains why no node is eligible for the service.
 pub(super) fn nowhere(store: &Store, service: &Service) -> String {
     let Eligible { rules, hosts } = Eligible::of(store, service);
     let alone = Eligible { rules, hosts: Hosts::default() };
     let mut fit = store.nodes().filter(|node| alone.takes_new(node));
     match fit.find_map(|node| hosts.lacking(node.id)) {
-        Some(other) => format!("no node that fits has a task of {other}, which it runs beside"),
-        None => "no node fits".to_owned(),
+        Some(other) => format!("no eligible node has a task of co-located service {other}"),
+        None => "no eligible node".to_owned(),
     }
 }

@@ -1,4 +1,4 @@
-//! Services whose tasks end: one run after the other, each until enough tasks have ended well.
+//! Reconciles jobs. Each run continues until enough tasks have succeeded.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub(super) fn reconcile(
     let wanted = wanted(store, service, &slots);
     let mut wake_at = match cron::look(store, service, context) {
         cron::Look::Wait(at) => at,
-        // The next pass is about what it is then.
+        // The next pass reconciles the updated service.
         cron::Look::Changed(new) => {
             changes.update(context, *new);
             return None;
@@ -40,7 +40,7 @@ pub(super) fn reconcile(
         .as_ref()
         .is_some_and(|schedule| schedule.concurrency() == ConcurrencyPolicy::Allow);
     for (slot, tasks) in &mut slots {
-        // What is done on a node is not done again when the node comes back into service.
+        // Keep completed slots, so that the task is not rerun when its node becomes eligible again.
         let is_done_there = has_completed(service, tasks)
             && tasks
                 .iter()
@@ -52,11 +52,11 @@ pub(super) fn reconcile(
             let is_older = task.job_iteration != service.job.iteration;
             let stays = is_wanted || (is_older && allows_older);
             if !stays {
-                let reason = || "the run does not need it any more".to_owned();
+                let reason = || "no longer needed by the job run".to_owned();
                 let falls = take_away(store, task, memory, reason, context, changes);
                 wake_at = earliest(wake_at, falls);
             } else if is_older && !allows_older && task.is_live() {
-                let reason = || "a newer run has begun".to_owned();
+                let reason = || "a newer run has started".to_owned();
                 stop(task, TaskState::Shutdown, reason, context, changes);
             }
         }
@@ -84,7 +84,7 @@ pub(super) fn reconcile(
     };
     let empty = Vec::new();
     let now = context.now;
-    // Those that go on come first: the bound is for them and for new ones together.
+    // Process occupied slots first, because they count toward the concurrency limit.
     let in_order = |is_first: bool| {
         let slots = &slots;
         wanted.slots.iter().filter(move |(slot, _)| {
@@ -101,7 +101,8 @@ pub(super) fn reconcile(
     run.wake_at
 }
 
-/// Of the run and not over, though it may be stopping or out of reach.
+/// Returns whether the task occupies its slot in the current run, even if it is stopping or
+/// unreachable but still fenced.
 fn takes_place(
     store: &Store,
     service: &Service,
@@ -114,7 +115,7 @@ fn takes_place(
         && memory.lost(store, task, now) != Lost::Gone
 }
 
-/// Not over, and of the run.
+/// Returns whether the task is live, reachable and part of the current run.
 fn run_goes_on(store: &Store, service: &Service, task: &Task) -> bool {
     task.job_iteration == service.job.iteration && task.is_live() && !store.is_lost(task)
 }
@@ -128,7 +129,7 @@ pub(super) fn wanted(store: &Store, service: &Service, slots: &Slots<'_>) -> Wan
         _ => {
             let mut wanted = global::wanted(store, service, slots);
             if service.job.ended_at.is_some() {
-                // A node that comes after the end has its turn with the next run.
+                // A node that joins after the run has finished waits for the next run.
                 let took_part = |slot: &Slot| {
                     let mut tasks = slots.get(slot).into_iter().flatten();
                     tasks.any(|task| task.job_iteration == service.job.iteration)
@@ -145,7 +146,7 @@ pub(super) fn wanted(store: &Store, service: &Service, slots: &Slots<'_>) -> Wan
     }
 }
 
-/// Slots of the last run that have ended well, and how many there are in it.
+/// Returns the number of completed slots and the total number of slots in the latest run.
 pub(super) fn completions(store: &Store, service: &Service) -> (u64, u64) {
     let slots = by_slot(store, service);
     let wanted = wanted(store, service, &slots).slots;
@@ -155,10 +156,10 @@ pub(super) fn completions(store: &Store, service: &Service) -> (u64, u64) {
     (completed.count() as u64, wanted.len() as u64)
 }
 
-/// The last run has ended, and well.
+/// Returns whether the latest run completed successfully.
 pub(super) fn has_succeeded(store: &Store, service: &Service) -> bool {
     let (completed, wanted) = completions(store, service);
-    // No node fits one that has nothing to do, and any may yet.
+    // A run without eligible nodes has not succeeded: a node may become eligible later.
     let is_run = wanted > 0 || service.job.ended_at.is_some();
     service.job.iteration > 0 && is_run && completed >= wanted
 }
@@ -174,12 +175,12 @@ struct Run<'a> {
     memory: &'a Memory,
     spec: Arc<TaskSpec>,
     unmet: Option<&'a str>,
-    /// Nothing begins in a slot before an older run's task there has certainly ended.
+    /// Whether a slot must wait until the previous run's task has certainly stopped.
     is_alone: bool,
     concurrent: u64,
     live: u64,
     completed: usize,
-    /// What the last tasks of slots said that won't be tried again.
+    /// Last errors of the slots that will not be retried.
     given_up: Vec<String>,
     wake_at: Option<SystemTime>,
 }
@@ -195,13 +196,13 @@ impl Run<'_> {
     ) {
         if has_completed(self.service, tasks) {
             self.completed += 1;
-            // It was made while nobody knew of that.
+            // Stop replacements that were created before the completion was reported.
             let is_spare = |task: &&&Arc<Task>| {
                 task.job_iteration == self.service.job.iteration
                     && task.state() < TaskState::Starting
             };
             for task in tasks.iter().filter(is_spare) {
-                let reason = || "the task before it has done the work".to_owned();
+                let reason = || "the previous task already completed".to_owned();
                 stop(task, TaskState::Shutdown, reason, context, changes);
             }
             if let Some(done) = tasks.iter().rfind(|task| task.state() == TaskState::Complete) {
@@ -239,7 +240,7 @@ impl Run<'_> {
                 continue;
             }
             if self.store.is_leaving(task) {
-                let reason = || "its node is drained".to_owned();
+                let reason = || "node is drained".to_owned();
                 stop(task, TaskState::Shutdown, reason, context, changes);
                 continue;
             }
@@ -261,7 +262,7 @@ impl Run<'_> {
     fn release(&self, task: &Task, context: &Context<'_>, changes: &mut Changes) {
         let waiting_for = self.waits_for(Some(task)).unwrap_or_default();
         let desired = if waiting_for.is_empty() { TaskState::Running } else { TaskState::Ready };
-        // What runs is not held back again.
+        // Never hold back a task that was already released.
         if task.desired < TaskState::Running
             && (desired != task.desired || waiting_for != task.waiting_for)
         {
@@ -280,7 +281,7 @@ impl Run<'_> {
         let (mut failures, mut not_before) = (0, brake(tasks, context.now));
         let mut of_run =
             tasks.iter().filter(|task| task.job_iteration == self.service.job.iteration);
-        // One that is lost has been told to stop already.
+        // Lost tasks were already marked for shutdown.
         let last = of_run.next_back().map(|last| &***last);
         let last = last.filter(|last| last.state().is_terminal());
         if let Some(last) = last.filter(|last| last.desired < TaskState::Shutdown) {
@@ -300,7 +301,7 @@ impl Run<'_> {
             stop(last, TaskState::Shutdown, String::new, context, changes);
         }
         self.live += 1;
-        // A run has nothing of the one before it.
+        // A run inherits no storage from the previous run.
         let of_run: Vec<&Arc<Task>> = tasks
             .iter()
             .filter(|task| task.job_iteration == self.service.job.iteration)
@@ -322,10 +323,10 @@ impl Run<'_> {
         changes.create(context, task);
     }
 
-    /// Notes the end of the run, or that there is more to do in it.
+    /// Marks the run as finished, or reopens it if work remains.
     fn end(&self, slots: usize, context: &Context<'_>, changes: &mut Changes) {
         let is_replicated = matches!(self.service.mode(), ServiceMode::ReplicatedJob { .. });
-        // Nodes that fit may come yet: a run that nothing was made for has not been.
+        // A global run without any slots stays open, because nodes may become eligible later.
         let has_none = slots == 0 && !is_replicated && self.service.job.ended_at.is_none();
         let is_over = !has_none && self.completed + self.given_up.len() == slots;
         if is_over == self.service.job.ended_at.is_some() {
@@ -343,7 +344,7 @@ impl Run<'_> {
     }
 }
 
-/// A task that has ended well is not started again.
+/// Returns the job's restart policy, adjusted so that successful tasks are never restarted.
 fn policy(spec: &TaskSpec) -> RestartPolicy {
     let mut policy = spec.restart.unwrap_or_default();
     if policy.condition() == RestartCondition::Any {
@@ -352,7 +353,7 @@ fn policy(spec: &TaskSpec) -> RestartPolicy {
     policy
 }
 
-/// Tasks of the last run that run, by slot.
+/// Counts the slots with a running task in the latest run.
 pub(super) fn running(store: &Store, service: &Service) -> u64 {
     let tasks = store
         .service_tasks(service.id)

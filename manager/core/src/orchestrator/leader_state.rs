@@ -1,5 +1,5 @@
-//! What a leader remembers beside the store: what depends on how long something has been so, on a
-//! clock that nobody sets. A new leader begins anew, and takes a little longer.
+//! Leader-local state outside the store: timers on a monotonic clock. They restart after a leader
+//! change, which only causes short delays.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
@@ -10,25 +10,25 @@ use shoal_proto::{ServiceId, TaskId};
 use super::fencing::{Fences, Lost};
 use crate::store::{Slot, Store, Task};
 
-/// The leader's memory.
+/// In-memory timers and rebalancing state of the leader.
 #[derive(Debug, Default)]
 pub struct Memory {
     fences: Fences,
     uptime: Duration,
-    /// Since when tasks of services that are being updated have been seen running.
+    /// When each task of an updating service was first seen running.
     running_since: BTreeMap<TaskId, Duration>,
-    /// Since when the newest tasks of these slots have been seen failing, one after the other.
+    /// When each slot's current series of failures was first seen.
     failing_since: BTreeMap<ServiceId, BTreeMap<Slot, Duration>>,
-    /// Since when tasks have been seen whose times are ahead of this leader's clock.
+    /// When each task with a future timestamp was first seen.
     ahead_since: BTreeMap<TaskId, Duration>,
     /// When a task was last moved to another node.
     pub(super) moved_at: Option<Duration>,
-    /// How many tasks the groups of each level had, in order, before a service's last move.
+    /// Sorted task counts per topology level before each service's last move.
     moved_from: BTreeMap<ServiceId, Vec<Vec<usize>>>,
 }
 
 impl Memory {
-    /// Notes how late it is. `uptime` counts from any origin on a clock that nobody sets.
+    /// Advances the clock and drops stale entries. `uptime` must come from a monotonic clock.
     pub fn observe(&mut self, store: &Store, uptime: Duration) {
         self.uptime = uptime;
         self.fences.observe(store, uptime);
@@ -46,23 +46,24 @@ impl Memory {
         self.fences.lost(store, task, now)
     }
 
-    /// Notes that a task of the service is moved.
+    /// Records a rebalancing move and the task counts before it.
     pub(super) fn moves(&mut self, service: ServiceId, counts: Vec<Vec<usize>>) {
         self.moved_at = Some(self.uptime);
         self.moved_from.insert(service, counts);
     }
 
-    /// The service's tasks are where they should be: the last move has brought it about.
+    /// Clears the last move of a service that is now balanced.
     pub(super) fn is_even(&mut self, service: ServiceId) {
         self.moved_from.remove(&service);
     }
 
-    /// Whether the service's last move has left everything as it was.
+    /// Returns whether the service's last move left the distribution unchanged.
     pub(super) fn moved_in_vain(&self, service: ServiceId, counts: &[Vec<usize>]) -> bool {
         self.moved_from.get(&service).is_some_and(|before| before == counts)
     }
 
-    /// How long each of the service's slots has been failing that fail; all others do well.
+    /// Returns how long each of `slots` has been failing, and resets the timers of the service's
+    /// other slots.
     pub(super) fn failing_for(
         &mut self,
         service: ServiceId,
@@ -79,7 +80,7 @@ impl Memory {
         since.map(|since| uptime.saturating_sub(since)).collect()
     }
 
-    /// Nothing hangs any more on how long these have been running.
+    /// Stops tracking the running time of `tasks`.
     pub(super) fn forget(&mut self, tasks: impl Iterator<Item = TaskId>) {
         if !self.running_since.is_empty() {
             for task in tasks {
@@ -88,8 +89,8 @@ impl Memory {
         }
     }
 
-    /// How long ago that time of the task's was. Where another clock has given it, or this one before it was set
-    /// back, it may be ahead: then this leader counts by itself.
+    /// Returns the time elapsed since a task's timestamp `at`. If clock skew puts `at` in the
+    /// future, measures from when this leader first saw it.
     pub(super) fn passed_since(
         &mut self,
         task: TaskId,
@@ -102,7 +103,7 @@ impl Memory {
         })
     }
 
-    /// How long the task has been seen running.
+    /// Returns how long this leader has seen the task running.
     pub(super) fn running_for(&mut self, task: &Task) -> Duration {
         let since = *self.running_since.entry(task.id).or_insert(self.uptime);
         self.uptime.saturating_sub(since)

@@ -1,9 +1,9 @@
-//! Services whose tasks are to run for ever: which task fills each slot.
+//! Reconciles the slots of long-running services.
 //!
-//! An update goes slot by slot as [`super::updater`] allows: the new task gets its node and its
-//! image while the old one still runs, then the old one stops, then the new one starts; or, start
-//! first, the new one runs before the old one stops. A task that can't get ready therefore never
-//! costs a running one.
+//! Updates proceed slot by slot, as [`super::updater`] allows. The new task is scheduled and pulls
+//! its image while the old task still runs. With stop-first, the old task then stops before the new
+//! task starts; with start-first, the order is reversed. A task that cannot become ready therefore
+//! never takes down a running task.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -63,7 +63,7 @@ pub(super) fn reconcile(
         reaper::reap(tasks, is_wanted, changes);
     }
     let plan = updater::plan(store, service, &slots, &wanted, memory, context, changes);
-    // It has another spec now: the next pass is about that.
+    // `None` means that the spec has just changed; the next pass reconciles it.
     let Plan { mut budget, start_first, is_proven, is_updated, mut wake_at } = plan?;
     wake_at = earliest(wake_at, fences_fall);
     for tasks in resting.iter().filter_map(|slot| slots.get(slot)).filter(|_| is_updated) {
@@ -83,7 +83,7 @@ pub(super) fn reconcile(
         is_updated,
         now: context.now,
     };
-    // What does not run is updated first: it costs nobody anything.
+    // Update slots without a running task first, since that causes no downtime.
     let runs = |slot: &Slot| {
         let tasks = slots.get(slot).map(Vec::as_slice).unwrap_or_default();
         tasks.iter().any(|task| task.is_live() && task.state() == TaskState::Running)
@@ -102,8 +102,8 @@ pub(super) fn reconcile(
     wake_at
 }
 
-/// Whether a node of its own has done what the newest spec is for: it does not do it again when it comes back into
-/// service.
+/// Returns whether the slot's pinned node has completed a task of the current spec. The task is not
+/// rerun when the node becomes eligible again.
 fn is_done_there(store: &Store, service: &Service, tasks: &[&Arc<Task>]) -> bool {
     let is_done = |task: &&&Arc<Task>| {
         is_done(task)
@@ -114,7 +114,7 @@ fn is_done_there(store: &Store, service: &Service, tasks: &[&Arc<Task>]) -> bool
     nodes.any(|node| store.node(node).is_some()) && !tasks.iter().any(|task| task.is_live())
 }
 
-/// What all slots of a service have in common.
+/// State shared by all slots of a service during one pass.
 struct Pass<'a> {
     store: &'a Store,
     service: &'a Service,
@@ -123,9 +123,9 @@ struct Pass<'a> {
     fit: &'a Fit,
     memory: &'a Memory,
     start_first: bool,
-    /// A task of the newest spec runs well.
+    /// Whether a task of the current spec is running successfully.
     is_proven: bool,
-    /// No update goes on, and none is paused.
+    /// Whether no update is in progress or paused.
     is_updated: bool,
     now: SystemTime,
 }
@@ -144,7 +144,8 @@ impl SlotPass<'_> {
         context: &mut Context<'_>,
         changes: &mut Changes,
     ) -> Option<SystemTime> {
-        // Until another has a place its node may come back, with all that it has.
+        // Keep a lost task until its replacement is scheduled, because its node may return with its
+        // data.
         let is_replaced = self.live().any(|task| task.node.is_some());
         let lost = |task: &&&Arc<Task>| task.is_live() && self.pass.store.is_lost(task);
         for task in self.tasks.iter().filter(lost).filter(|_| is_replaced) {
@@ -157,7 +158,7 @@ impl SlotPass<'_> {
         let newest = (self.pass.spec, self.pass.service.spec_version);
         if let Some(current) = current {
             if self.lacks_files(current) {
-                let reason = || "another has gone on with the slot's files meanwhile".to_owned();
+                let reason = || "a newer task has taken over the slot's storage".to_owned();
                 stop(current, TaskState::Shutdown, reason, context, changes);
                 return self.fill(newest, context, changes);
             }
@@ -175,13 +176,13 @@ impl SlotPass<'_> {
         if budget.begin() {
             return self.fill(newest, context, changes);
         }
-        // What runs goes on until then, whatever was to take over from it.
+        // Until the slot may be updated, prefer its running task to any intended replacement.
         let runs = |task: &&Arc<Task>| task.state() == TaskState::Running;
         let running = self.staying().filter(runs).last();
         if let Some(older) = running.or_else(|| self.staying().last()) {
             return self.settle(older, budget, context, changes);
         }
-        // It is not its turn: what failed or has to go is replaced by its like.
+        // The slot may not be updated yet, so replace its task using the old spec.
         self.fill((&last.spec, last.spec_version), context, changes)
     }
 
@@ -189,27 +190,28 @@ impl SlotPass<'_> {
         task.spec_version == self.pass.service.spec_version
     }
 
-    /// Made in the course of the update that goes on.
+    /// Returns whether the task was created by the current update.
     fn is_of_update(&self, task: &Task) -> bool {
         let began = self.pass.service.update.started_version;
         self.is_current(task) && task.meta.created_version >= began
     }
 
-    /// It gets ready, and no further before it is told.
+    /// Returns whether the task is still preparing and will be held at `Ready`.
     fn is_held(&self, task: &Task) -> bool {
         task.desired == TaskState::Ready && task.state() < TaskState::Ready
     }
 
-    /// It starts first, and does not run yet.
+    /// Returns whether this is a start-first task that is not running yet.
     fn is_on_its_way(&self, task: &Task) -> bool {
         self.pass.start_first && task.state() < TaskState::Running
     }
 
-    /// What ran of an older spec and was lost, or has to leave its node, before a task of the newest has run well, which
-    /// none may ever do: its like takes its place, while `current` goes on getting ready.
+    /// Returns an old-spec task that exited, was lost or must leave its node before the new spec
+    /// has run successfully. It is replaced using the old spec, in case the new spec never works,
+    /// while `current` keeps preparing.
     fn fallen(&self, current: Option<&Arc<Task>>) -> Option<&Arc<Task>> {
         let is_older = |task: &&Arc<Task>| !self.is_current(task);
-        // Tasks of a spec in between, which never ran either, have been told to stop.
+        // Tasks of intermediate specs that never ran are already marked for shutdown.
         let mut wanted =
             self.tasks.iter().copied().filter(|task| task.desired <= TaskState::Running);
         let last = wanted.rfind(is_older)?;
@@ -228,22 +230,23 @@ impl SlotPass<'_> {
         (has_begun && is_lost && !has_like && !self.pass.is_proven).then_some(last)
     }
 
-    /// Whether it has taken the place of one that has fallen.
+    /// Returns whether the task is an old-spec replacement created during the update.
     fn stands_in(&self, task: &Task) -> bool {
         let mut earlier = self.tasks.iter().take_while(|one| one.id != task.id);
         let has_begun = earlier.any(|one| self.is_of_update(one));
         has_begun && !self.is_current(task) && !self.pass.is_proven
     }
 
-    /// Whether it is about to start, and one that has come after it has the files that it would go on with. Who is made now
-    /// is told of that one. Not before: it would begin to get ready anew with each that stands in.
+    /// Returns whether `current` is about to start but a newer task holds the storage that it
+    /// should inherit, so that it must be recreated. Checking earlier would restart its preparation
+    /// for every stand-in.
     fn lacks_files(&self, current: &Task) -> bool {
         let is_next = match current.state() {
             TaskState::Ready => true,
             state => state < TaskState::Ready && !self.live().any(|task| task.id != current.id),
         };
         let wanted = || slot_storage::wanted_by(self.tasks, current.spec_version);
-        // One that is told to run does so meanwhile, and its node gives it the volumes that are there.
+        // A start-first task that is already released gets the volumes from its node.
         let is_lacking = |holder: &&Arc<Task>| {
             let has_them = current.desired == TaskState::Running && holder.node == current.node;
             holder.order() > current.order() && !(self.pass.start_first && has_them)
@@ -251,7 +254,8 @@ impl SlotPass<'_> {
         is_next && wanted().first().is_some_and(is_lacking)
     }
 
-    /// One without a place is to go where the slot's files are by now.
+    /// Returns updated predecessors for an unscheduled task if the slot's storage has changed
+    /// owner.
     fn newer_predecessors(&self, current: &Task) -> Option<Vec<Predecessor>> {
         if current.node.is_some() || self.tasks.last().is_some_and(|last| last.id == current.id) {
             return None;
@@ -278,7 +282,7 @@ impl SlotPass<'_> {
         self.leaving(task) == Some(Leaving::Drained)
     }
 
-    /// When the first task that is fenced off may be replaced.
+    /// Returns when the fencing leases of all lost tasks in the slot will have expired.
     fn fences_fall(&self) -> Option<SystemTime> {
         let times = self.tasks.iter().filter_map(|task| match self.lost(task) {
             Lost::Until(at) => Some(at),
@@ -296,23 +300,23 @@ impl SlotPass<'_> {
         self.tasks.iter().copied().filter(|task| task.is_live() && !store.is_lost(task))
     }
 
-    /// Live ones that need not go from their node.
+    /// Returns the live tasks that need not leave their node.
     fn staying(&self) -> impl Iterator<Item = &Arc<Task>> {
         self.live().filter(|task| self.leaving(task).is_none())
     }
 
-    /// It has ended, or is out of reach and may run or not.
+    /// Returns whether the task has terminated, or is lost and not protected by fencing.
     fn is_over(&self, task: &Task) -> bool {
         task.state().is_terminal() || self.lost(task) == Lost::Gone
     }
 
-    /// Whether a task may run although another of its slot does.
+    /// Returns whether a new task may run at the same time as `other`.
     fn may_overlap(&self, other: &Task) -> bool {
         self.pass.start_first && other.is_live() && !self.pass.store.is_lost(other)
     }
 
-    /// The slot's task is there: the others go when it can take over, and it runs when they have
-    /// gone.
+    /// Hands the slot over to `current`: stops the other tasks once it is ready, and starts it once
+    /// they have stopped.
     fn settle(
         &self,
         current: &Task,
@@ -329,23 +333,23 @@ impl SlotPass<'_> {
         let has_no_place = current.node.is_none() && !current.status.error.is_empty();
         let moving = self.live().find(|task| task.id != current.id && task.moving);
         if let Some(moving) = moving.filter(|_| has_no_place) {
-            // There is no more room elsewhere: it stays where it is.
+            // No other node has capacity, so cancel the move.
             changes.update(context, Task { moving: false, ..(**moving).clone() });
-            let reason = || "there was no room to move to".to_owned();
+            let reason = || "no other node has capacity for the move".to_owned();
             stop(current, TaskState::Remove, reason, context, changes);
             return None;
         }
-        // What waits for another service takes nothing from what runs.
+        // A task that is waiting for a dependency must not displace a running task.
         let waits = self.unmet(Some(current), current.spec_version).is_some();
         let takes_over =
             is_ready && !waits && (!self.ends_older(current) || budget.take_over(self.slot));
-        // One that was out of reach may be back, and goes on.
+        // A lost task may have returned; keep the most advanced task.
         let older = self.live().filter(|one| one.id != current.id && !self.is_current(one));
         let older = older.filter(|one| !self.is_drained(one));
         let stand_in = older.max_by_key(|other| other.state()).filter(|one| self.stands_in(one));
         for other in self.live().filter(|task| task.id != current.id) {
             let leaving = self.leaving(other);
-            // A node that is to be emptied is, also when nothing else can take over.
+            // Urgent evictions, such as drains, proceed even without a ready replacement.
             let evicted = (has_no_place || waits)
                 && leaving.as_ref().is_some_and(Leaving::is_urgent)
                 || stand_in.is_some() && self.is_drained(other);
@@ -354,7 +358,7 @@ impl SlotPass<'_> {
                 let reason = || match leaving {
                     Some(leaving) => leaving.words(),
                     None if self.is_current(other) => "replaced".to_owned(),
-                    None => "replaced by one of a newer spec".to_owned(),
+                    None => "replaced by an updated task".to_owned(),
                 };
                 stop(other, TaskState::Shutdown, reason, context, changes);
             }
@@ -373,15 +377,15 @@ impl SlotPass<'_> {
         self.fences_fall()
     }
 
-    /// Whether it asks for an address that an older task of its slot has: that one goes first then, whatever
-    /// the order, and before anything is known of the new one.
+    /// Returns whether `current` needs a static address held by an older task in its slot. That
+    /// task must stop first, regardless of the update order and before `current` is ready.
     fn waits_for_address(&self, current: &Task) -> bool {
         let mut others = self.live().filter(|other| other.id != current.id);
         current.state() == TaskState::New
             && others.any(|other| other.networks.iter().any(|held| self.asks_for(current, held)))
     }
 
-    /// Whether it asks for that very address.
+    /// Returns whether `task` requests the address of `held` as a static address.
     fn asks_for(&self, task: &Task, held: &Attachment) -> bool {
         task.spec.networks.iter().any(|wanted| {
             let network = wanted.network_id.parse().ok();
@@ -394,7 +398,8 @@ impl SlotPass<'_> {
         })
     }
 
-    /// What is lost keeps no address that the slot's new task asks for: that would wait for its node.
+    /// Releases a lost task's static address for `current`, which would otherwise wait for the node
+    /// to return.
     fn take_address(&self, current: &Task, context: &Context<'_>, changes: &mut Changes) {
         if current.state() != TaskState::New {
             return;
@@ -408,22 +413,23 @@ impl SlotPass<'_> {
         }
     }
 
-    /// Whether one of an older spec that could go on stops when the current one takes over.
+    /// Returns whether handing over to `current` would stop a running task of an older spec.
     fn ends_older(&self, current: &Task) -> bool {
         let runs = |task: &&Arc<Task>| task.state() == TaskState::Running;
         let older = |task: &Arc<Task>| !self.is_current(task);
         self.is_current(current) && self.staying().filter(runs).any(older)
     }
 
-    /// The newest of its tasks runs once those before it have gone, whatever spec it is of.
+    /// Lets the slot's newest scheduled task start once its predecessors have stopped, regardless
+    /// of its spec version.
     fn let_run(&self, context: &Context<'_>, changes: &mut Changes) {
         if let Some(newest) = self.live().filter(|task| task.node.is_some()).last() {
             self.release(newest, context, changes);
         }
     }
 
-    /// The service that a task of that spec waits for, in words. Where one like it has run before, it is a
-    /// restart, which as in Compose waits for nobody.
+    /// Returns the unmet dependency for a task of `spec_version`. As in Compose, restarts of a spec
+    /// that has already run do not wait for dependencies.
     fn unmet(&self, own: Option<&Task>, spec_version: u64) -> Option<&str> {
         let has_run = |other: &&Arc<Task>| {
             let is_own = own.is_some_and(|own| own.id == other.id);
@@ -432,7 +438,7 @@ impl SlotPass<'_> {
         self.pass.unmet.filter(|_| !self.tasks.iter().any(has_run))
     }
 
-    /// What keeps a new task of that spec from running, in words; none when nothing does.
+    /// Describes what prevents a task of `spec_version` from starting, if anything.
     fn blocked(&self, own: Option<&Task>, spec_version: u64) -> Option<String> {
         if let Some(words) = self.unmet(own, spec_version) {
             return Some(words.to_owned());
@@ -443,7 +449,7 @@ impl SlotPass<'_> {
             return Some(words);
         }
         let others = self.tasks.iter().filter(|other| own.is_none_or(|own| own.id != other.id));
-        // One of the newest spec waits for those of an older one, and not the other way round.
+        // New-spec tasks wait for old-spec tasks, never the reverse.
         let is_older = spec_version != self.pass.service.spec_version;
         let waits = |other: &Task| is_older && self.is_current(other) && self.is_held(other);
         let blocker = others
@@ -457,8 +463,8 @@ impl SlotPass<'_> {
         })
     }
 
-    /// Lets a held task run once nothing stands in its way, or says what does. One that follows a lost one and has
-    /// found no place is held again when that is back: then it takes over from it, as in any update.
+    /// Starts a held task if it is unblocked, or records what blocks it. An unscheduled replacement
+    /// of a lost task is held again if that task returns, and then takes over as in an update.
     fn release(&self, task: &Task, context: &Context<'_>, changes: &mut Changes) {
         let is_on_its_way = task.desired == TaskState::Running && task.node.is_some();
         if is_on_its_way || task.desired > TaskState::Running {
@@ -471,7 +477,7 @@ impl SlotPass<'_> {
         }
     }
 
-    /// Makes a task for the slot.
+    /// Creates a task for the slot, subject to the restart policy.
     fn fill(
         &self,
         (spec, spec_version): (&Arc<TaskSpec>, u64),

@@ -1,4 +1,4 @@
-//! A task as it is at first.
+//! Constructs new tasks.
 
 use std::sync::Arc;
 
@@ -8,7 +8,8 @@ use shoal_proto::v1::{TaskSpec, TaskState, TaskStatus};
 use crate::context::Context;
 use crate::store::{Meta, Predecessor, Service, Slot, Task};
 
-/// To run at once, as one of the service's spec of that version, with the files of its predecessors in the slot.
+/// Creates a task with desired state `Running` for the given spec version, slot and storage
+/// predecessors.
 pub(super) fn task(
     service: &Service,
     (spec, spec_version): (&Arc<TaskSpec>, u64),

@@ -1,4 +1,4 @@
-//! Which ended tasks are kept, for `ps` and `logs`, and which are forgotten.
+//! Prunes task history, keeping recent terminated tasks for `ps` and `logs`.
 
 use std::sync::Arc;
 
@@ -7,15 +7,15 @@ use shoal_proto::v1::TaskState;
 use super::slot_storage;
 use crate::store::{Changes, Object, Task};
 
-/// Ended tasks kept in each slot, as in Swarm.
+/// Number of terminated tasks kept per slot, as in Swarm.
 const KEPT_PER_SLOT: usize = 5;
 
-/// Deletes the ended tasks of a slot that nobody needs any more, and takes them from `tasks`, which are
-/// sorted, oldest first.
+/// Deletes a slot's unneeded terminated tasks and removes them from `tasks`, which must be sorted
+/// oldest first.
 pub(super) fn reap(tasks: &mut Vec<&Arc<Task>>, wanted: bool, changes: &mut Changes) {
     let ended = tasks.iter().filter(|task| task.state().is_terminal()).count();
     let mut too_many = if wanted { ended.saturating_sub(KEPT_PER_SLOT) } else { 0 };
-    // The next of the slot goes on from one of them, however many came to nothing since.
+    // Always keep tasks that hold storage for a successor, however many tasks have failed since.
     let holders = if too_many > 0 { slot_storage::holders(tasks) } else { Vec::new() };
     let holds = |task: &Task| holders.iter().any(|holder| holder.id == task.id);
     tasks.retain(|task| {

@@ -1,5 +1,5 @@
-//! Moves tasks to nodes that came or returned, when operators want it: one after the other, each
-//! replaced before it stops. What runs well is left alone otherwise.
+//! Optional rebalancing of tasks onto new or recovered nodes. Tasks move one at a time, and each is
+//! replaced before it stops. Without rebalancing, healthy tasks are never moved.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,8 @@ use crate::placement::{Rules, Subject};
 use crate::settings::Settings;
 use crate::store::{Changes, Node, Service, ServiceMode, Store, Task};
 
-/// Moves one task, when it is time to and something is uneven. Returns when to look again.
+/// Moves one task if the interval has elapsed and a service is unbalanced. Returns when to check
+/// again.
 pub fn rebalance(
     store: &Store,
     memory: &mut Memory,
@@ -40,7 +41,7 @@ pub fn rebalance(
             memory.is_even(service.id);
             continue;
         };
-        // A move that has changed nothing is not tried again before something else has.
+        // Do not repeat an ineffective move until the distribution changes.
         let counts = places.counts();
         if memory.moved_in_vain(service.id, &counts) {
             continue;
@@ -50,12 +51,12 @@ pub fn rebalance(
         changes.update(context, Task { moving: true, ..(*task).clone() });
         return Some(context.now + settings.rebalance_interval);
     }
-    // Those that come and go are left out until they have stayed for a while.
+    // Check again when the backoff of a flapping node expires.
     let ready = store.nodes().filter(|node| node.status.state() == NodeState::Ready);
     ready.filter_map(|node| unsteady_until(node, context.now)).min()
 }
 
-/// All of its tasks run, are of one spec, and may be moved.
+/// Returns whether all of the service's tasks are running, up to date and movable.
 fn is_at_rest(store: &Store, service: &Service) -> bool {
     let ServiceMode::Replicated(replicas) = service.mode() else { return false };
     let placement = service.spec.task.as_ref().and_then(|task| task.placement.as_ref());
@@ -66,7 +67,7 @@ fn is_at_rest(store: &Store, service: &Service) -> bool {
     let has_volumes = service.spec.task.iter().flat_map(|task| &task.container).any(|container| {
         container.mounts.iter().any(|mount| !mount.source.is_empty() && !mount.movable)
     });
-    // They are where others are.
+    // Co-located tasks cannot move independently.
     let has_companions = service.spec.task.iter().any(|task| !task.companions().is_empty());
     let mut running = 0;
     for task in store.service_tasks(service.id).filter(|task| !task.state().is_terminal()) {
@@ -83,7 +84,7 @@ fn is_at_rest(store: &Store, service: &Service) -> bool {
     is_even && !has_volumes && !has_companions && !service.removing && running == replicas
 }
 
-/// A service's tasks by node, of all nodes that may have some.
+/// The number of a service's tasks on each eligible node.
 struct Places<'a> {
     nodes: BTreeMap<NodeId, (&'a Arc<Node>, usize)>,
     service: &'a Service,
@@ -113,7 +114,7 @@ impl<'a> Places<'a> {
         Self { nodes, service, levels }
     }
 
-    /// What the node has of the level; after the last one, itself.
+    /// Returns the node's topology value at `level`, or its ID beyond the last level.
     fn value(&self, level: usize, node: &Node) -> String {
         match self.levels.get(level) {
             Some(subject) => subject.of(node).unwrap_or_default(),
@@ -121,8 +122,8 @@ impl<'a> Places<'a> {
         }
     }
 
-    /// How many tasks each group has, level by level, the nodes last; in order, as it matters how even
-    /// they are and not who has which.
+    /// Returns the task count of each group per topology level, ending with the node level. Counts
+    /// are sorted, because only the balance matters.
     fn counts(&self) -> Vec<Vec<usize>> {
         let of_level = |last: usize| {
             let mut sums: BTreeMap<Vec<String>, usize> = BTreeMap::new();
@@ -151,8 +152,8 @@ impl<'a> Places<'a> {
         groups.into_values().collect()
     }
 
-    /// The node that has two more than another has, or that is in a group that has, on the first
-    /// level where that is so.
+    /// Returns the node to move a task from, at the first level where one group has at least two
+    /// more tasks than another.
     fn fullest(&self, level: usize, nodes: &[NodeId]) -> Option<NodeId> {
         let groups = self.groups(level, nodes);
         let sums = || groups.iter().map(|nodes| (self.sum(nodes), nodes));
@@ -167,7 +168,7 @@ impl<'a> Places<'a> {
         groups.iter().find_map(|nodes| self.fullest(level + 1, nodes))
     }
 
-    /// The fullest node in the fullest group of each further level.
+    /// Descends through the fullest group of each remaining level and returns the fullest node.
     fn fullest_of(&self, level: usize, nodes: &[NodeId]) -> Option<NodeId> {
         if level > self.levels.len() {
             return nodes.first().copied();

@@ -1,4 +1,4 @@
-//! Services and stacks on their way out: tasks stop first, then what they used goes.
+//! Removes services and stacks: first stops their tasks, then deletes the objects that they used.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,12 +14,12 @@ use crate::context::{Context, earliest};
 use crate::revision;
 use crate::store::{Attachment, Changes, Key, Network, Object, Payload, Service, Stack, Store};
 
-/// Bytes of secrets and configs that one pass writes anew: an entry of the log has room for 16 MiB, and other
-/// decisions are in it too.
+/// Maximum bytes of payloads rewritten per pass. A Raft entry is limited to 16 MiB and also holds
+/// other changes.
 const MOST_HANDED_OVER: usize = 2 << 20;
 
-/// Stops the service's tasks; deletes each that has ended, and the service after the last. Returns when
-/// to look again, if nothing happens until then.
+/// Stops the service's tasks, deletes each once it has terminated, and finally deletes the service.
+/// Returns when to check again.
 pub(super) fn reconcile_service(
     store: &Store,
     service: &Service,
@@ -34,13 +34,13 @@ pub(super) fn reconcile_service(
         if let Lost::Until(at) = lost {
             wake_at = earliest(wake_at, Some(at));
         }
-        // A node that comes back is told what it has, and stops all else. The service may be deployed
-        // again before: what is fenced is known until it has certainly ended.
+        // Lost tasks can be deleted, because a returning node stops all unassigned tasks. Fenced
+        // tasks are kept until their lease expires, in case the service is redeployed.
         if task.state().is_terminal() || lost == Lost::Gone {
             changes.delete(&Object::Task(Arc::clone(task)));
         } else {
             left |= task.node.is_some();
-            let reason = || "the service is removed".to_owned();
+            let reason = || "service is being removed".to_owned();
             stop(task, TaskState::Remove, reason, context, changes);
         }
     }
@@ -50,8 +50,8 @@ pub(super) fn reconcile_service(
     wake_at
 }
 
-/// Takes a stack apart that is to be removed: its services, then its networks, then itself.
-/// A network is also removed when a deploy has dropped it and nothing uses it any more.
+/// Tears down a stack marked for removal: its services, then its networks, then the stack itself.
+/// For other stacks, deletes unused networks that are no longer declared.
 pub fn reconcile_stack(store: &Store, stack: &Stack, context: &Context<'_>, changes: &mut Changes) {
     let services: Vec<&Arc<Service>> = store.stack_services(stack.id).collect();
     if stack.removing {
@@ -64,14 +64,14 @@ pub fn reconcile_stack(store: &Store, stack: &Stack, context: &Context<'_>, chan
         let key = Key::Network(network.id);
         match stack.removing {
             true => revision::needed_by(store, key).is_empty(),
-            // Single containers don't keep it; revisions that may come back do.
+            // Revisions keep the network alive for rollbacks; standalone containers do not.
             false => {
                 let mut users = store.users(key);
                 !stack.declares(network) && !users.any(|user| !matches!(user, Key::Container(_)))
             }
         }
     });
-    // They go last.
+    // Payloads are removed after all services.
     let is_over = stack.removing && services.is_empty();
     let payloads = is_over.then(|| store.payloads()).into_iter().flatten();
     let payloads = payloads.filter(|payload| payload.stack == Some(stack.id));
@@ -90,14 +90,14 @@ pub fn reconcile_stack(store: &Store, stack: &Stack, context: &Context<'_>, chan
     if !is_over {
         return;
     }
-    // What others use stays, and is of no stack.
+    // Objects that are still in use are detached from the stack instead.
     for network in kept {
         changes.update(context, Network { stack: None, ..(**network).clone() });
     }
     let mut written = 0;
     for payload in used {
         if written > MOST_HANDED_OVER {
-            // The stack is looked at again when these are written.
+            // Committing this batch requeues the stack.
             return;
         }
         written += payload.data.len();
@@ -106,7 +106,8 @@ pub fn reconcile_stack(store: &Store, stack: &Stack, context: &Context<'_>, chan
     changes.delete(&Object::from(stack.clone()));
 }
 
-/// Those that none of the others depends on (compose specification, "depends_on"); all where they do so in a circle.
+/// Returns the services that no other service depends on (compose specification, "depends_on"), or
+/// all services if there is a cycle.
 fn next_to_go<'a>(services: &[&'a Arc<Service>]) -> impl Iterator<Item = &'a Arc<Service>> {
     let dependencies = services.iter().flat_map(|service| &service.spec.depends_on);
     let needed: BTreeSet<&str> = dependencies.map(|one| one.service.as_str()).collect();
@@ -117,7 +118,7 @@ fn next_to_go<'a>(services: &[&'a Arc<Service>]) -> impl Iterator<Item = &'a Arc
         .filter(move |service| is_circle || !needed.contains(service.spec.name.as_str()))
 }
 
-/// Takes single containers off networks that go with their stack.
+/// Detaches standalone containers from the networks being deleted.
 fn leave(store: &Store, gone: &BTreeSet<NetworkId>, context: &Context<'_>, changes: &mut Changes) {
     let is_gone = |held: &Attachment| gone.contains(&held.network);
     for container in store.containers().filter(|one| one.networks.iter().any(is_gone)) {

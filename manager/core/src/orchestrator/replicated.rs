@@ -1,4 +1,4 @@
-//! Services with a number of replicas: which slots there are.
+//! Selects the slots of replicated services.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,8 +8,8 @@ use shoal_proto::v1::TaskState;
 use super::slots::{Slots, Wanted};
 use crate::store::{Slot, Store, Task};
 
-/// The slots to fill: those with a running task first, then other live ones, then those that
-/// only have a history, then new ones; low numbers before high ones.
+/// Returns the slots to fill. Prefers slots with a running task, then with any live task, then with
+/// only history, then new slots. Lower numbers win ties.
 pub(super) fn wanted(store: &Store, replicas: u64, slots: &Slots<'_>) -> Wanted {
     let rank = |tasks: &[&Arc<Task>]| {
         let live = tasks.iter().filter(|task| task.is_live() && !store.is_lost(task));

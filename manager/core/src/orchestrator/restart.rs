@@ -1,4 +1,5 @@
-//! Whether and when a slot whose task ended gets a new one, and what that one says until then.
+//! Restart policy and backoff: decides whether and when a terminated task is replaced, and sets the
+//! status message for the delay.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -9,37 +10,37 @@ use shoal_proto::v1::{Health, RestartCondition, RestartPolicy, TaskState};
 use crate::context::Context;
 use crate::store::{Changes, Service, Store, Task};
 
-/// A task that lived this long before it ended does not count as a failure in a row.
+/// Default lifetime after which a task resets its slot's consecutive failure count.
 const DEFAULT_WINDOW: Duration = Duration::from_secs(10);
-/// Back-off starts here, for the second failure in a row, when the policy names no delay.
+/// Backoff after the second consecutive failure, if the policy specifies no delay.
 const FIRST_DELAY: Duration = Duration::from_secs(1);
-/// Back-off goes no further; only a policy's own delay is longer.
+/// Maximum backoff, unless the policy's own delay is longer.
 const MAX_DELAY: Duration = Duration::from_secs(300);
-/// Tasks of a slot that make room one after the other are a series when they were made in this time.
+/// Window within which consecutive preemptions of a slot count toward backoff.
 const LATELY: Duration = Duration::from_secs(300);
 
-/// What becomes of the slot.
+/// The restart decision for a slot.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Decision {
-    /// The policy wants no further task.
+    /// Do not restart.
     Leave,
-    /// A new task, not started before `at`.
+    /// Create a new task that starts no earlier than `at`.
     Restart {
-        /// Failures in a row, the last one included.
+        /// Number of consecutive failures, including the last task.
         failures: u32,
-        /// None: at once.
+        /// Earliest start time, or `None` to start immediately.
         at: Option<SystemTime>,
     },
 }
 
-/// It has ended well and was to end: its slot has what it is for, and gets no other.
+/// Returns whether the task succeeded and its policy does not restart it.
 pub(super) fn is_done(task: &Task) -> bool {
     let policy = task.spec.restart.unwrap_or_default();
     task.state() == TaskState::Complete && policy.condition() != RestartCondition::Any
 }
 
-/// Has the slots of a service tried again that were given up, or pause: whoever deploys the same again has mended what
-/// was in the way, or wants to know whether it still is.
+/// Immediately retries the slots that have exhausted their restarts or are in backoff. Redeploying
+/// an unchanged spec suggests that the user has fixed the cause or wants to test it again.
 pub(crate) fn try_again(
     store: &Store,
     service: &Service,
@@ -58,15 +59,15 @@ pub(crate) fn try_again(
     }
     let pauses = |task: &&Arc<Task>| task.is_live() && task.held_until(context.now).is_some();
     for task in store.service_tasks(service.id).filter(pauses) {
-        super::stop(task, TaskState::Remove, || "tried again at once".to_owned(), context, changes);
+        super::stop(task, TaskState::Remove, || "retrying immediately".to_owned(), context, changes);
     }
 }
 
-/// Decides for a slot whose last task has ended.
+/// Applies the restart policy to a slot whose last task has terminated.
 pub(super) fn decide(policy: &RestartPolicy, last: &Task, now: SystemTime) -> Decision {
-    // Its node was told to, and no manager: somebody has restarted it, which is no failure.
+    // A user stopped or restarted the container directly on its node, which is not a failure.
     if last.state() == TaskState::Shutdown {
-        // Nobody does that to one that has just been made, over and over; a node can say so.
+        // Rate-limit this case, because a malicious node could report it repeatedly.
         let at = system_time(&last.meta.created_at).min(now) + FIRST_DELAY;
         return Decision::Restart { failures: 0, at: (at > now).then_some(at) };
     }
@@ -80,13 +81,14 @@ pub(super) fn decide(policy: &RestartPolicy, last: &Task, now: SystemTime) -> De
         return Decision::Leave;
     }
     let window = policy.window.as_ref().map(std_duration).filter(|window| !window.is_zero());
-    // Not after now, whatever another clock has said: no pause is longer than its delay. Nor before it was there: none is
-    // done away with.
+    // Clamp the end time between creation and now, so that a wrong clock can neither extend nor
+    // skip the delay.
     let created = system_time(&last.meta.created_at);
     let ended = last.status.since.as_ref().map_or(now, |at| system_time(at).max(created).min(now));
     let started = last.not_before.as_ref().map_or(created, |at| created.max(system_time(at)));
     let lived = ended.duration_since(started).unwrap_or_default();
-    // However long it took to find that out. What did its work before the first check has run.
+    // A task that was rejected or failed before becoming healthy is never stable, however long that
+    // took. A task that succeeded before its first health check did run.
     let never_ran =
         last.state() == TaskState::Rejected || failed && last.status.health() == Health::Starting;
     let stable = !never_ran && lived >= window.unwrap_or(DEFAULT_WINDOW);
@@ -112,8 +114,8 @@ fn doubled(first: Duration, times: u32) -> Duration {
     first.saturating_mul(factor).min(first.max(MAX_DELAY))
 }
 
-/// When a slot may have its next task whose last ones have made room for more important ones, one
-/// after the other; none: at once. Whatever makes them go, it does not happen without a pause.
+/// Returns the backoff deadline for a slot that was preempted repeatedly, or `None` for no delay.
+/// This prevents tight preemption loops.
 pub(super) fn brake(tasks: &[&Arc<Task>], now: SystemTime) -> Option<SystemTime> {
     let is_of_series = |task: &&&Arc<Task>| {
         task.preempted && apart(now, system_time(&task.meta.created_at)) < LATELY
@@ -123,22 +125,23 @@ pub(super) fn brake(tasks: &[&Arc<Task>], now: SystemTime) -> Option<SystemTime>
     Some(now + doubled(FIRST_DELAY, again))
 }
 
-/// Ends in a row in a slot before a service counts as one that does not come up.
+/// Number of consecutive exits in a slot after which the service counts as failing to start.
 pub(super) const MAX_ENDS: u32 = 3;
 
-/// What is to be said of a slot whose tasks end again and again, and well: mostly an image's shell, or a program that
-/// puts itself into the background.
+/// Returns the message for a slot whose tasks repeatedly exit with code 0, typically because the
+/// command is a shell or daemonizes.
 pub(super) fn ended_well(times: u32) -> String {
-    format!("ended {times} times in a row with exit code 0; does it lack a command that goes on?")
+    format!("exited {times} times in a row with exit code 0; does it have a long-running foreground \
+         command?")
 }
 
-/// Holds a new task back, and lets it say until when, and what has become of the last one.
+/// Delays a new task and sets its status message to the restart time and the cause.
 pub(super) fn hold(task: &mut Task, last: Option<&Task>, until: SystemTime) {
     task.not_before = Some(timestamp(until));
     let clock = jiff::Timestamp::try_from(until);
     let clock = clock.map(|at| at.strftime("%H:%M:%S").to_string()).unwrap_or_default();
     let after = match (last, task.failures) {
-        (Some(last), _) if last.preempted => " after it made room for others".to_owned(),
+        (Some(last), _) if last.preempted => " after being preempted".to_owned(),
         (Some(last), ends) if last.state() == TaskState::Complete => match ends {
             MAX_ENDS.. => format!(": {}", ended_well(ends)),
             _ => String::new(),
@@ -146,5 +149,5 @@ pub(super) fn hold(task: &mut Task, last: Option<&Task>, until: SystemTime) {
         (_, 0 | 1) => " after a failure".to_owned(),
         (_, failures) => format!(" after {failures} failures"),
     };
-    task.status.message = format!("starts again at {clock} UTC{after}");
+    task.status.message = format!("restarting at {clock} UTC{after}");
 }

@@ -1,8 +1,8 @@
-//! How far a service is on its way to what somebody has asked of it, and whether it gets there: what commands
-//! wait for.
+//! Evaluates the progress and outcome of a rollout, for commands that wait for a change to
+//! converge.
 //!
-//! All is read from the store: whichever manager is asked, and however often, says the same. What the
-//! orchestrators will do next is asked of their own rules; what is out of reach is waited for by nobody.
+//! The result depends only on the store, so every manager gives the same answer. Predictions reuse
+//! the orchestrators' own rules. Tasks on unreachable nodes are not waited for.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,55 +17,56 @@ use super::slots::{Slots, Wanted, by_slot};
 use super::{dependency, global, job, replicated};
 use crate::store::{Service, ServiceMode, Slot, Store, Task};
 
-/// A service as the change has left it that is waited for.
+/// The service state to wait for, captured immediately after a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Awaited {
-    /// Which.
+    /// The service ID.
     pub service: ServiceId,
-    /// Its full name, for when it is gone.
+    /// The full service name, for messages after the service is deleted.
     pub name: String,
-    /// Of its tasks.
+    /// The spec version that tasks must reach.
     pub spec_version: u64,
-    /// A job's: the run.
+    /// The run to wait for, if the service is a job.
     pub job_iteration: u64,
-    /// What has failed before is no news.
+    /// Time of the change. Earlier task failures are ignored.
     pub since: SystemTime,
-    /// Its update was paused, and the change has left it so: its tasks tell how it is, of whichever spec.
+    /// Whether the update remained paused after the change. If so, tasks of all spec versions
+    /// count.
     pub is_paused: bool,
 }
 
-/// What is to be expected of a service.
+/// The current outcome of a rollout.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outlook {
-    /// It is as asked for.
+    /// The service has converged.
     There,
-    /// Not yet; what stands in the way, where something is known to.
+    /// The rollout is in progress. Lists any known blockers.
     OnTheWay(Vec<String>),
-    /// It won't be; why.
+    /// The rollout has failed. Lists the reasons.
     Hopeless(Vec<String>),
 }
 
-/// How far a service is.
+/// The progress of one service's rollout.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Progress {
-    /// Tasks that are as wanted.
+    /// Number of tasks in the target state.
     pub up: usize,
-    /// Tasks wanted.
+    /// Desired number of tasks.
     pub wanted: usize,
-    /// As what they are wanted.
+    /// The target task state.
     pub state: TaskState,
-    /// What the slowest one does.
+    /// Current activity of the slowest task.
     pub doing: String,
 }
 
-/// Judges a service. It has no progress when there is nothing to be seen of it: it is gone, or runs when it
-/// is due.
+/// Evaluates a service's rollout. The progress is `None` if there is nothing to show, such as for a
+/// removed service or a scheduled job.
 #[must_use]
 pub fn judge(store: &Store, awaited: &Awaited, now: SystemTime) -> (Outlook, Option<Progress>) {
     let name = &awaited.name;
     let hopeless = |words: String| (Outlook::Hopeless(vec![words]), None);
     let Some(service) = store.service(awaited.service).filter(|service| !service.removing) else {
-        return hopeless(format!("service {name} was removed meanwhile"));
+        return hopeless(format!("service {name} was removed during the rollout"));
     };
     if service.spec.schedule.is_some() {
         return (Outlook::There, None);
@@ -73,15 +74,15 @@ pub fn judge(store: &Store, awaited: &Awaited, now: SystemTime) -> (Outlook, Opt
     let view = View::of(store, service, awaited, now);
     match service.is_job() {
         true if service.job.iteration > awaited.job_iteration => {
-            hopeless(format!("job {name} was begun anew by somebody else meanwhile"))
+            hopeless(format!("job {name} was restarted by another request"))
         }
         true => view.job(),
         false => view.service(),
     }
 }
 
-/// When the last of those tasks came up that a service is there by, as far as its nodes' clocks can be right;
-/// none when nothing of it runs.
+/// Returns when the most recent of the service's current tasks started running, or `None` if none
+/// is running. Reported times are clamped to the task's creation time.
 #[must_use]
 pub fn up_since(store: &Store, awaited: &Awaited) -> Option<SystemTime> {
     let service = store.service(awaited.service)?;
@@ -102,7 +103,7 @@ struct View<'a> {
     now: SystemTime,
     slots: Slots<'a>,
     wanted: Wanted,
-    /// Its tasks count, of whichever spec they are.
+    /// Whether the update remains paused, so that tasks of all spec versions count.
     is_left_paused: bool,
 }
 
@@ -126,7 +127,7 @@ impl<'a> View<'a> {
         &self.service.spec.name
     }
 
-    /// Whether it is of what was asked for last.
+    /// Returns whether the task belongs to the current spec version or job run.
     fn is_newest(&self, task: &Task) -> bool {
         match self.service.is_job() {
             true => task.job_iteration == self.service.job.iteration,
@@ -134,7 +135,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Not over, as far as anybody can tell.
+    /// Returns whether the task is neither terminated nor lost.
     fn is_there(&self, task: &Task) -> bool {
         !task.state().is_terminal() && !self.store.is_lost(task)
     }
@@ -143,7 +144,7 @@ impl<'a> View<'a> {
         self.slots.get(&slot).map(Vec::as_slice).unwrap_or_default().iter().copied()
     }
 
-    /// Whether the slot has what it is for: a task that runs, or that has ended as it was meant to.
+    /// Returns whether the slot has a current task that is running or has completed as intended.
     fn is_filled(&self, slot: Slot) -> bool {
         let is_job = self.service.is_job();
         self.in_slot(slot).filter(|task| self.is_newest(task)).any(|task| match task.state() {
@@ -153,7 +154,7 @@ impl<'a> View<'a> {
         })
     }
 
-    /// Whether all that it was to do is done: no slot has a task that goes on.
+    /// Returns whether every slot has completed and will not be restarted.
     fn is_done(&self) -> bool {
         let mut wanted = self.wanted.slots.keys();
         let done = |slot: &Slot| {
@@ -162,7 +163,7 @@ impl<'a> View<'a> {
         !self.wanted.slots.is_empty() && wanted.all(done)
     }
 
-    /// Whether there are tasks that are to go, and have not gone yet. Slots that sleep keep what they have.
+    /// Returns whether obsolete tasks have yet to stop. Slots on down or paused nodes are ignored.
     fn has_leftovers(&self) -> bool {
         self.slots.iter().any(|(slot, tasks)| {
             let is_wanted = self.wanted.slots.contains_key(slot);
@@ -201,33 +202,34 @@ impl<'a> View<'a> {
             UpdateState::Updating | UpdateState::RollingBack if !is_another => {
                 return Outlook::OnTheWay(self.reasons());
             }
-            // Why is told with the end.
-            UpdateState::RollingBack => return Outlook::OnTheWay(vec![told("is rolled back")]),
+            // The failure is reported once the rollback finishes.
+            UpdateState::RollingBack => return Outlook::OnTheWay(vec![told("is rolling back")]),
             UpdateState::RolledBack if is_another => {
                 return Outlook::Hopeless(vec![told("was rolled back")]);
             }
             UpdateState::Paused if !is_another && !self.is_left_paused => {
                 return Outlook::Hopeless(vec![
-                    told("is not updated any further"),
+                    told("update is paused"),
                     format!(
-                        "\"ctl service update {name}\" goes on with it, \"ctl service rollback {name}\" goes \
-                         back"
+                        "run \"ctl service update {name}\" to resume or \"ctl service rollback \
+                         {name}\" to roll back"
                     ),
                 ]);
             }
             UpdateState::RollbackPaused if !self.is_left_paused => {
                 return Outlook::Hopeless(vec![
-                    told("is not rolled back any further"),
-                    format!("\"ctl service update {name}\" goes on with it"),
+                    told("rollback is paused"),
+                    format!("run \"ctl service update {name}\" to resume"),
                 ]);
             }
             _ if is_another => {
-                let words = format!("service {name} was changed by somebody else meanwhile");
+                let words = format!("service {name} was modified by another request during the rollout");
                 return Outlook::Hopeless(vec![words]);
             }
             _ => {}
         }
-        // Nodes that fit may come yet: a service that nothing was made for has not been.
+        // A new global service without eligible nodes has not converged; nodes may become eligible
+        // later.
         let has_none = self.wanted.slots.is_empty()
             && self.service.is_global()
             && update.state() == UpdateState::None;
@@ -262,12 +264,12 @@ impl<'a> View<'a> {
             let name = self.name();
             Outlook::Hopeless(vec![
                 format!("job {name}: {}", job.message),
-                format!("\"ctl service update --force {name}\" runs it again"),
+                format!("run \"ctl service update --force {name}\" to rerun the job"),
             ])
         } else if job.iteration > 0 && (ended.is_some() || (completed == wanted && wanted > 0)) {
             Outlook::There
         } else {
-            // When a job has tried often enough is said with its end, where there is a bound.
+            // A job with bounded retries reports its failure when the run finishes.
             let policy = self.service.task_spec().restart.unwrap_or_default();
             let is_bounded =
                 policy.condition() == RestartCondition::None || policy.max_attempts > 0;
@@ -279,7 +281,7 @@ impl<'a> View<'a> {
         (outlook, progress)
     }
 
-    /// What the tasks say of slots that won't be filled, or not soon.
+    /// Returns the errors of slots that are not expected to recover soon.
     fn broken(&self) -> Vec<String> {
         let empty = self.wanted.slots.keys().filter(|slot| !self.is_filled(**slot));
         self.told(empty.filter_map(|slot| Some((*slot, self.why_broken(*slot)?))))
@@ -298,27 +300,28 @@ impl<'a> View<'a> {
             error => error.to_owned(),
         };
         match decide(&policy, last, self.now) {
-            // Nobody tries again, whenever it was; unless somebody has just asked for that.
+            // A slot that will not restart has failed, however long ago, unless a retry was just
+            // requested.
             Decision::Leave if last.desired >= TaskState::Shutdown => None,
             Decision::Leave if !newest().any(|task| self.is_there(task)) => {
-                Some(words("ended, and is not started again"))
+                Some(words("exited and will not be restarted"))
             }
             Decision::Restart { failures, .. } if is_news && failures >= MAX_ENDS => {
                 Some(words(&ended_well(failures)))
             }
-            // Another try won't change it.
+            // Retrying is unlikely to fix a rejection.
             _ if is_news && last.state() == TaskState::Rejected => Some(words("was rejected")),
             Decision::Leave | Decision::Restart { .. } => None,
         }
     }
 
-    /// What those that are not up say, for when time runs out.
+    /// Returns the status of unfilled slots, to be shown if the wait times out.
     fn reasons(&self) -> Vec<String> {
         let empty = self.wanted.slots.keys().filter(|slot| !self.is_filled(**slot));
         let reasons = self.told(empty.filter_map(|slot| {
             let newest = || self.in_slot(*slot).filter(|task| self.is_newest(task));
             let current = newest().rfind(|task| self.is_there(task));
-            // One that is tried again says when; why is with the last.
+            // The replacement task reports the restart time; the previous task has the error.
             let failed = newest().rfind(|task| has_ended_by_itself(task));
             let failed = failed.map(|task| task.status.error.clone());
             let words = failed.into_iter().chain(current.map(|task| task.says().to_owned()));
@@ -332,7 +335,7 @@ impl<'a> View<'a> {
         reasons
     }
 
-    /// One line for all slots that say the same.
+    /// Formats slot messages, merging identical messages into one line.
     fn told(&self, slots: impl Iterator<Item = (Slot, String)>) -> Vec<String> {
         let mut by_words: BTreeMap<String, Vec<Slot>> = BTreeMap::new();
         for (slot, words) in slots {

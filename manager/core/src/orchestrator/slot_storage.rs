@@ -1,8 +1,8 @@
-//! Whose the files of a slot are: what its containers have written, and their volumes without a name.
+//! Tracks which task owns a slot's storage: its writable layer and anonymous volumes.
 //!
-//! Tasks that have handed them on, one to the next, are of one lineage. A task on another node, or beside one that
-//! still runs, begins a new one, which is on trial: the older is the slot's until the new one runs and, where its spec
-//! is another, the update is over. Only then is the older spent.
+//! Tasks that inherit storage from one another form a lineage. A task that starts on another node,
+//! or alongside a running task, begins a new, provisional lineage. The old lineage is only
+//! superseded once the new task runs and, if the spec changed, the update has finished.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,10 +11,12 @@ use shoal_proto::v1::{Health, TaskState};
 
 use crate::store::{Predecessor, Task};
 
-/// Lineages that a slot keeps: its own and the last ones on trial. Tasks that fail on node after node make more.
+/// Maximum number of lineages kept per slot: the established lineage and the latest provisional
+/// ones. Failures on successive nodes each add a lineage.
 const MOST_LINEAGES: usize = 4;
 
-/// Those that have files which the next may want, the oldest lineage first. `tasks` are a slot's, the oldest first.
+/// Returns the tasks that hold reusable storage, oldest lineage first. `tasks` must be one slot's
+/// tasks, oldest first.
 pub(super) fn holders<'a>(tasks: &[&'a Arc<Task>]) -> Vec<&'a Arc<Task>> {
     let all = last_of_each(tasks);
     let mut holders: Vec<_> = all.iter().copied().filter(|one| !is_outlived(one, &all)).collect();
@@ -24,8 +26,9 @@ pub(super) fn holders<'a>(tasks: &[&'a Arc<Task>]) -> Vec<&'a Arc<Task>> {
     holders
 }
 
-/// The same in the order in which a task of that spec wants them: first what its spec has had, so that it goes on where it
-/// was after a crash or a rollback; then what is in use. Who starts beside that gets no older files in its place.
+/// Returns the storage holders in order of preference for a task of `spec_version`. Storage that
+/// this spec has used comes first, so that it resumes after a crash or rollback; storage in active
+/// use comes next. If the first choice is still running, there is no fallback to older storage.
 pub(super) fn wanted_by<'a>(tasks: &[&'a Arc<Task>], spec_version: u64) -> Vec<&'a Arc<Task>> {
     let has_had = |holder: &Task| {
         let mut own = tasks.iter().filter(|task| task.spec_version == spec_version);
@@ -40,7 +43,8 @@ pub(super) fn wanted_by<'a>(tasks: &[&'a Arc<Task>], spec_version: u64) -> Vec<&
     holders
 }
 
-/// Those whose files the next may find: the holders, then those that may have got some before they came to an end.
+/// Returns the tasks whose storage a new task may inherit: the known holders, then tasks that may
+/// have acquired storage without reporting it.
 pub(super) fn predecessors(tasks: &[&Arc<Task>], spec_version: u64) -> Vec<Predecessor> {
     let holders = wanted_by(tasks, spec_version);
     let first = holders.iter().map(|holder| holder.order()).min();
@@ -55,32 +59,34 @@ pub(super) fn predecessors(tasks: &[&Arc<Task>], spec_version: u64) -> Vec<Prede
     .collect()
 }
 
-/// Of each lineage that is not spent, the oldest first.
+/// Returns the latest task of each lineage that is not superseded, oldest lineage first.
 fn last_of_each<'a>(tasks: &[&'a Arc<Task>]) -> Vec<&'a Arc<Task>> {
     let begun = kept(tasks).iter().copied().filter(|task| task.had_container());
     let last: BTreeMap<u64, _> = begun.map(|task| (task.status.lineage, task)).collect();
     last.into_values().filter(|task| !task.spent).collect()
 }
 
-/// Its trial has failed: the slot has gone on with older files.
+/// Returns whether the slot abandoned this provisional lineage and continued with older storage.
 fn is_outlived(holder: &Task, all: &[&Arc<Task>]) -> bool {
     let mut older = all.iter().filter(|one| one.status.lineage < holder.status.lineage);
     older.any(|one| one.is_live() || one.order() > holder.order())
 }
 
-/// What is to be removed takes its files with it, and those before it have none any more.
+/// Returns the tasks after the last task marked for removal. Removal deletes that task's storage,
+/// including what it inherited.
 fn kept<'t, 'a>(tasks: &'t [&'a Arc<Task>]) -> &'t [&'a Arc<Task>] {
     let is_removed = |task: &&Arc<Task>| task.node.is_some() && task.desired == TaskState::Remove;
     &tasks[tasks.iter().rposition(is_removed).map_or(0, |last| last + 1)..]
 }
 
-/// It does not go on, and its node may keep its files for the next of its slot.
+/// Returns whether the task is no longer live but its node may still hold its storage for a
+/// successor.
 pub(super) fn keeps_files(task: &Task) -> bool {
     !task.is_live() && task.had_container() && !task.spent
 }
 
-/// Those that nobody goes on from any more, now that `current` is the slot's task. `is_updated`: no update goes on,
-/// and none is paused.
+/// Returns the tasks whose storage is superseded by `current`. `is_updated` means that no update is
+/// in progress or paused.
 pub(super) fn passed_by<'a>(
     current: &Task,
     tasks: &[&'a Arc<Task>],
@@ -101,7 +107,8 @@ pub(super) fn passed_by<'a>(
     others
 }
 
-/// The same of a slot that gets no task for the time being, when an update is over: nothing else would end the trial.
+/// Returns the tasks with superseded storage in a slot that has no current task after an update.
+/// Without this, its lineage would stay provisional.
 pub(super) fn passed_by_last<'a>(tasks: &[&'a Arc<Task>], spec_version: u64) -> Vec<&'a Arc<Task>> {
     let has_come_up = |task: &Task| {
         matches!(task.state(), TaskState::Running | TaskState::Shutdown | TaskState::Complete)
@@ -121,7 +128,8 @@ mod tests {
     use super::*;
     use crate::testing::{service, task};
 
-    /// Tasks 1, 2, … of a slot, each with its spec, lineage (0: it had no container) and state.
+    /// Builds a slot's tasks, numbered from 1, from (spec version, lineage, state) tuples. Lineage
+    /// 0 means that the task had no container.
     fn slot(tasks: &[(u64, u64, TaskState)]) -> Vec<Arc<Task>> {
         let web = service(1, "web", 1);
         let made = tasks.iter().zip(1..).map(|(&(spec_version, lineage, state), number)| {
@@ -143,7 +151,7 @@ mod tests {
         found.iter().map(|one| one.task.bits()).collect()
     }
 
-    /// The last is the slot's task.
+    /// Returns the tasks whose storage is superseded by the last task.
     fn spent(is_updated: bool, tasks: &[(u64, u64, TaskState)]) -> Vec<u128> {
         let tasks = slot(tasks);
         let found = passed_by(tasks.last().unwrap(), &tasks.iter().collect::<Vec<_>>(), is_updated);
@@ -151,13 +159,13 @@ mod tests {
     }
 
     #[test]
-    fn the_last_of_a_lineage_has_its_files_or_one_that_is_not_known_to_have_begun() {
+    fn predecessors_are_lineage_heads_then_unreported_tasks() {
         assert_eq!(before(1, &[(1, 0, Rejected), (1, 1, Failed), (1, 1, Rejected)]), [3]);
         assert_eq!(before(1, &[(1, 1, Failed), (1, 0, Failed), (1, 0, Starting)]), [1, 3, 2]);
     }
 
     #[test]
-    fn only_the_same_spec_goes_on_with_files_that_are_on_trial() {
+    fn only_same_spec_prefers_provisional_storage() {
         let tried = [(1, 1, Shutdown), (2, 2, Failed)];
         assert_eq!(before(1, &tried), [1, 2]);
         assert_eq!(before(2, &tried), [2, 1]);
@@ -166,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_further_update_goes_on_from_what_serves_and_a_rollback_from_what_its_spec_has_had() {
+    fn update_inherits_active_storage_and_rollback_inherits_original() {
         let serving = [(1, 1, Shutdown), (2, 2, Running)];
         assert_eq!(before(3, &serving), [2]);
         assert_eq!(before(1, &serving), [1, 2]);
@@ -174,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_goes_on_from_a_trial_that_has_failed() {
+    fn abandoned_lineage_is_not_inherited() {
         assert_eq!(before(2, &[(1, 1, Running), (2, 2, Failed)]), [1]);
         let back = [(1, 1, Shutdown), (2, 2, Failed), (1, 1, Failed)];
         assert_eq!(before(2, &back), [3]);
@@ -182,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn older_files_are_spent_when_newer_ones_have_stood_their_trial() {
+    fn old_storage_is_superseded_once_new_lineage_is_confirmed() {
         let updated = [(1, 1, Failed), (1, 1, Shutdown), (2, 3, Running)];
         assert!(spent(false, &updated).is_empty());
         assert_eq!(spent(true, &updated), [1, 2]);
@@ -191,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn failing_on_node_after_node_keeps_the_first_files_and_the_last() {
+    fn repeated_failures_keep_first_and_latest_lineages() {
         let tasks: Vec<_> = (1..=7).map(|lineage| (1, lineage, Rejected)).collect();
         assert_eq!(before(1, &tasks), [1, 5, 6, 7]);
     }

@@ -1,4 +1,4 @@
-//! The places of a service, and the tasks that have been in each.
+//! Groups a service's tasks by slot and determines which tasks must leave their node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,19 +24,20 @@ pub(super) fn by_slot<'a>(store: &'a Store, service: &Service) -> Slots<'a> {
     slots
 }
 
-/// Which slots there shall be.
+/// The slots that a service should have.
 #[derive(Debug, Default)]
 pub(super) struct Wanted {
-    /// With the only node that each may be on, if there is one.
+    /// The slots to fill, each with the node that it is pinned to, if any.
     pub(super) slots: BTreeMap<Slot, Option<NodeId>>,
-    /// Left as they are: nobody knows what becomes of their nodes.
+    /// Slots that are left untouched, for example because their node is down.
     pub(super) asleep: BTreeSet<Slot>,
-    /// Of those, the ones whose nodes get no other task: what they have goes on.
+    /// The untouched slots on paused nodes. Their existing tasks continue.
     pub(super) paused: BTreeSet<Slot>,
 }
 
-/// The task that a slot has had last. After a rollback that may be one which has outlived those that were made after it.
-/// None where its node is back from a drain: that is filled as a new one is, whatever has been deployed since.
+/// Returns the slot's most recent task. After a rollback, this may be an older task that outlived
+/// newer ones. Returns `None` for a dormant slot, which is filled like a new slot with the current
+/// spec.
 pub(super) fn last<'t>(service: &Service, tasks: &[&'t Arc<Task>]) -> Option<&'t Arc<Task>> {
     let stays = |task: &&&Arc<Task>| {
         task.desired <= TaskState::Running && task.spec_version == service.spec_version
@@ -45,38 +46,38 @@ pub(super) fn last<'t>(service: &Service, tasks: &[&'t Arc<Task>]) -> Option<&'t
     tasks.iter().rfind(stays).or_else(any).copied().filter(|task| !task.dormant)
 }
 
-/// Why a task is to go from its node.
+/// The reason why a task must leave its node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Leaving {
-    /// The node is to be emptied.
+    /// The node is being drained.
     Drained,
-    /// The node breaks one of its rules by now.
+    /// The node no longer meets the given constraint.
     Unfit(String),
-    /// There is more room elsewhere.
+    /// The task is being moved by rebalancing.
     Moving,
-    /// It shares namespaces or volumes with a container of that service, which has gone.
+    /// The container of the given service, whose namespaces or volumes the task shares, is gone.
     Alone(String),
 }
 
 impl Leaving {
-    /// It must go, also when nothing else can take over.
+    /// Returns whether the task must stop even if no replacement can run.
     pub(super) fn is_urgent(&self) -> bool {
         *self != Self::Moving
     }
 
     pub(super) fn words(&self) -> String {
         match self {
-            Self::Drained => "its node is drained".to_owned(),
-            Self::Unfit(rule) => format!("its node does not meet {rule} any more"),
-            Self::Moving => "moved to a node with more room".to_owned(),
+            Self::Drained => "node is drained".to_owned(),
+            Self::Unfit(rule) => format!("node no longer meets constraint {rule}"),
+            Self::Moving => "moved to rebalance the service".to_owned(),
             Self::Alone(service) => {
-                format!("made anew with {service}, whose namespaces or volumes it shares")
+                format!("recreated with {service}, whose namespaces or volumes it shares")
             }
         }
     }
 }
 
-/// The rules of a service's specs, parsed once a pass.
+/// Placement rules for each spec version of a service, parsed once per pass.
 pub(super) struct Fit {
     rules: BTreeMap<u64, Rules>,
 }
@@ -103,7 +104,7 @@ impl Fit {
         let rules = self.rules.get(&task.spec_version).filter(|rules| !rules.is_empty())?;
         match rules.broken(store.node(task.node?)?)? {
             Broken::Constraint(text) => Some(Leaving::Unfit(text)),
-            // It runs there.
+            // A task that is already on the node is not evicted for its platform.
             Broken::Platform => None,
         }
     }

@@ -1,6 +1,6 @@
-//! Golden scripts: what happens, then every task of the cluster once the orchestrator has nothing
-//! more to do: `SLOT:STATE`, with `/DESIRED` where that is not running, and what a held task
-//! waits for. Tasks of one slot stand oldest first.
+//! Scripted orchestrator tests. Each step performs an action and checks all tasks after
+//! convergence. A task is rendered as `SLOT:STATE`, followed by `/DESIRED` unless that is running,
+//! and by its waiting reason. Tasks in a slot are listed oldest first.
 
 mod dependency;
 mod global;
@@ -26,12 +26,13 @@ use crate::testing::{Cluster, placed, service};
 
 const WEB: ServiceId = ServiceId::from_bits(1);
 
-/// Lets the orchestrator look at everything until it changes nothing.
+/// Runs the orchestrator until it makes no more changes.
 fn reconcile(cluster: &mut Cluster) {
     reconcile_with(cluster, &mut Memory::default());
 }
 
-/// The same with what the leader remembers; the clock that nobody sets goes with the other one.
+/// Runs the orchestrator to convergence with the given leader state. The monotonic clock follows
+/// the wall clock.
 fn reconcile_with(cluster: &mut Cluster, memory: &mut Memory) {
     for _ in 0..20 {
         let uptime = cluster.now.duration_since(SystemTime::UNIX_EPOCH).unwrap();
@@ -59,7 +60,7 @@ fn reconcile_with(cluster: &mut Cluster, memory: &mut Memory) {
             return;
         }
     }
-    panic!("it never comes to rest: {}", picture(cluster));
+    panic!("the cluster did not converge: {}", picture(cluster));
 }
 
 fn picture(cluster: &Cluster) -> String {
@@ -78,7 +79,7 @@ fn picture(cluster: &Cluster) -> String {
     tasks.into_iter().map(line).collect::<Vec<_>>().join(" ")
 }
 
-/// Gives every waiting task node 1.
+/// Assigns every unscheduled task to node 1.
 fn place(cluster: &mut Cluster) {
     let waiting: Vec<Arc<Task>> = cluster
         .store
@@ -96,7 +97,7 @@ fn newest(cluster: &Cluster, slot: &str) -> TaskId {
 }
 
 fn act(cluster: &mut Cluster, action: &str) {
-    let web = cluster.store.service(WEB).cloned().expect("the scripts are about web");
+    let web = cluster.store.service(WEB).cloned().expect("service web exists");
     let words: Vec<&str> = action.split(' ').collect();
     match words[..] {
         ["agents"] => {
@@ -134,14 +135,14 @@ fn play(steps: &[(&str, &str)]) {
 }
 
 #[test]
-fn scaling_down_takes_the_highest_slots_and_keeps_no_history_of_them() {
+fn scaling_down_removes_highest_slots_and_their_history() {
     play(&[
         ("scale 3", "1:new 2:new 3:new"),
         ("agents", "1:running 2:running 3:running"),
         ("scale 1", "1:running 2:running/remove 3:running/remove"),
         ("agents", "1:running"),
         ("scale 2", "1:running 2:new"),
-        // The second never had a node: there is no agent to wait for.
+        // The second task was never scheduled, so it is deleted immediately.
         ("scale 0", "1:running/remove"),
         ("agents", ""),
     ]);
@@ -160,7 +161,7 @@ fn scaling_down_keeps_the_slot_that_runs() {
 }
 
 #[test]
-fn a_slot_is_not_filled_again_before_its_last_task_is_gone() {
+fn slot_waits_for_previous_task_to_stop() {
     play(&[
         ("scale 2", "1:new 2:new"),
         ("agents", "1:running 2:running"),
@@ -172,7 +173,7 @@ fn a_slot_is_not_filled_again_before_its_last_task_is_gone() {
 }
 
 #[test]
-fn a_task_that_ended_is_replaced_in_its_slot() {
+fn terminated_task_is_replaced_in_its_slot() {
     play(&[
         ("scale 2", "1:new 2:new"),
         ("agents", "1:running 2:running"),
@@ -183,7 +184,7 @@ fn a_task_that_ended_is_replaced_in_its_slot() {
 }
 
 #[test]
-fn an_update_goes_slot_by_slot_and_stops_a_task_when_the_next_is_ready() {
+fn update_stops_each_task_once_replacement_is_ready() {
     play(&[
         ("scale 2", "1:new 2:new"),
         ("agents", "1:running 2:running"),
@@ -201,7 +202,7 @@ fn an_update_goes_slot_by_slot_and_stops_a_task_when_the_next_is_ready() {
 }
 
 #[test]
-fn a_rejected_update_costs_no_running_task_and_is_tried_again() {
+fn rejected_update_keeps_old_task_and_retries() {
     play(&[
         ("scale 2", "1:new 2:new"),
         ("agents", "1:running 2:running"),

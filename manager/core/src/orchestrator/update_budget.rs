@@ -1,24 +1,24 @@
-//! What an update may cost: how many slots of a service may be changed at once.
+//! Limits how many slots of a service a rolling update changes at once.
 
 use std::collections::BTreeSet;
 
 use crate::store::Slot;
 
-/// How many more slots may be changed in this pass.
+/// The remaining update capacity in the current pass.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Budget {
-    /// Slots that may go over to the newest spec.
+    /// Number of slots that may start updating to the current spec.
     pub(super) begin: usize,
-    /// Slots that have gone over and may stop the older task that still runs.
+    /// Number of updating slots that may stop their running old task.
     pub(super) take_over: usize,
-    /// As many of them may be such whose new task has failed before: they wait like those that have
-    /// not begun, and must not take the place of one that has.
+    /// Number of takeovers allowed for slots whose new task has already failed. These slots queue
+    /// like unstarted slots and must not displace a slot in progress.
     pub(super) retry: usize,
     pub(super) failed: BTreeSet<Slot>,
 }
 
 impl Budget {
-    /// Whether one more slot may go over to the newest spec.
+    /// Consumes budget to start updating one slot. Returns `false` if none is left.
     pub(super) fn begin(&mut self) -> bool {
         let may = self.begin > 0;
         if may {
@@ -28,7 +28,8 @@ impl Budget {
         may
     }
 
-    /// Whether the slot's new task may take over from an older one that runs.
+    /// Consumes budget for the slot's new task to replace its running old task. Returns `false` if
+    /// none is left.
     pub(super) fn take_over(&mut self, slot: Slot) -> bool {
         let has_failed = self.failed.contains(&slot);
         let may = self.take_over > 0 && !(has_failed && self.retry == 0);

@@ -1,4 +1,4 @@
-//! Versions of secrets and configs, and what uses them.
+//! Tests for secret and config versions and their users.
 
 mod properties;
 
@@ -47,7 +47,7 @@ fn using(name: &str, secret: &str) -> ServiceSpec {
     spec
 }
 
-/// Secret `key`, and service web that uses it.
+/// Creates a cluster with secret `key` and a service web that uses it.
 fn used() -> Cluster {
     let mut cluster = Cluster::default();
     make(&mut cluster, PayloadKind::Secret, "key", b"one").unwrap();
@@ -74,16 +74,16 @@ fn versions(store: &Store) -> Vec<u64> {
 }
 
 #[test]
-fn what_breaks_a_rule_is_refused() {
+fn rejects_invalid_payloads() {
     let mut cluster = Cluster::default();
     for (kind, name, size, words) in [
         (PayloadKind::Secret, "key", SECRET_MOST, ""),
-        (PayloadKind::Secret, "key", 1, "the secret key exists; give it new data"),
+        (PayloadKind::Secret, "key", 1, "secret key already exists; to change its data"),
         (PayloadKind::Config, "key", CONFIG_MOST, ""),
-        (PayloadKind::Secret, "big", SECRET_MOST + 1, "a secret has 512000 bytes at the most"),
-        (PayloadKind::Config, "big", CONFIG_MOST + 1, "a config has 1024000 bytes at the most"),
+        (PayloadKind::Secret, "big", SECRET_MOST + 1, "a secret is limited to 512000 bytes"),
+        (PayloadKind::Config, "big", CONFIG_MOST + 1, "a config is limited to 1024000 bytes"),
         (PayloadKind::Config, "none", 0, "config none is empty"),
-        (PayloadKind::Secret, "a b", 1, "a name has up to 128 letters"),
+        (PayloadKind::Secret, "a b", 1, "invalid name: expected up to 128 letters"),
     ] {
         let made = make(&mut cluster, kind, name, &vec![0; size]);
         let said = made.err().map(|error| error.to_string()).unwrap_or_default();
@@ -92,12 +92,12 @@ fn what_breaks_a_rule_is_refused() {
 }
 
 #[test]
-fn a_template_has_only_placeholders_that_mean_something() {
+fn validates_template_placeholders() {
     for (data, is_template, words) in [
         (&b"{{.Task.Slot}} {{secret \"key\"}}"[..], true, ""),
         (&b"{{.Task.Colour}}"[..], false, ""),
         (&b"{{.Task.Colour}}"[..], true, "config page: template: {{.Task.Colour}} is unknown"),
-        (&b"\xff"[..], true, "config page: a template is text"),
+        (&b"\xff"[..], true, "config page: a template must be valid UTF-8"),
     ] {
         let page = PayloadSpec { is_template, ..spec(PayloadKind::Config, "page") };
         let said = check(&page, data).err().map(|error| error.to_string()).unwrap_or_default();
@@ -106,9 +106,9 @@ fn a_template_has_only_placeholders_that_mean_something() {
 }
 
 #[test]
-fn new_data_are_a_new_version_that_services_are_updated_to() {
+fn new_data_creates_version_and_updates_services() {
     let mut cluster = used();
-    assert_eq!(change(&mut cluster, b"one"), Vec::<String>::new(), "nothing is new");
+    assert_eq!(change(&mut cluster, b"one"), Vec::<String>::new(), "the data is unchanged");
     assert_eq!(change(&mut cluster, b"two"), ["web"]);
     assert_eq!((versions(&cluster.store), version_of_web(&cluster.store)), (vec![1, 2], 2));
     let web = web(&cluster.store);
@@ -123,7 +123,7 @@ fn collected(cluster: &mut Cluster) -> Vec<u64> {
 }
 
 #[test]
-fn who_goes_back_has_the_data_of_then() {
+fn rollback_restores_old_version() {
     let mut cluster = used();
     change(&mut cluster, b"two");
     let update = UpdateStatus { state: UpdateState::Completed.into(), ..UpdateStatus::default() };
@@ -137,20 +137,20 @@ fn who_goes_back_has_the_data_of_then() {
 }
 
 #[test]
-fn an_old_version_goes_with_the_last_that_refers_to_it() {
+fn old_version_is_deleted_with_last_reference() {
     let mut cluster = used();
     let first = web(&cluster.store);
     cluster.put(placed(task(1, &first, 1), 1, TaskState::Running));
     for number in 2..=KEPT as u64 + 1 {
         change(&mut cluster, format!("data {number}").as_bytes());
-        assert_eq!(collected(&mut cluster), (1..=number).collect::<Vec<_>>(), "a task has it");
+        assert_eq!(collected(&mut cluster), (1..=number).collect::<Vec<_>>(), "a task still uses version 1");
     }
     cluster.report(shoal_proto::TaskId::from_bits(1), TaskState::Shutdown);
     assert_eq!(collected(&mut cluster), (2..=KEPT as u64 + 1).collect::<Vec<_>>());
 }
 
 #[test]
-fn what_an_operator_takes_away_takes_the_revisions_along_that_had_it() {
+fn removal_deletes_referencing_revisions() {
     let mut cluster = used();
     let service = web(&cluster.store);
     let plain = service_spec("web", 1);
@@ -166,7 +166,7 @@ fn what_an_operator_takes_away_takes_the_revisions_along_that_had_it() {
         removed.map_err(|error| error.to_string())
     };
     let refused = remove(&mut cluster).unwrap_err();
-    assert!(refused.contains("is used by web"), "its update may go back to it: {refused}");
+    assert!(refused.contains("is used by web"), "the update may still roll back to the secret: {refused}");
     let update = UpdateStatus { state: UpdateState::Completed.into(), ..UpdateStatus::default() };
     let done = Service { update, ..web(&cluster.store) };
     cluster.put(done);
@@ -176,7 +176,7 @@ fn what_an_operator_takes_away_takes_the_revisions_along_that_had_it() {
 }
 
 #[test]
-fn what_is_used_is_not_removed() {
+fn rejects_removal_while_in_use() {
     let mut cluster = used();
     assert_eq!(users(&cluster.store, PayloadKind::Secret, "key"), ["web"]);
     let (refused, _) =
@@ -190,7 +190,7 @@ fn what_is_used_is_not_removed() {
 }
 
 #[test]
-fn a_service_that_names_none_that_is_there_is_refused() {
+fn rejects_service_with_missing_secret() {
     let mut cluster = Cluster::default();
     let (refused, _) = cluster.propose(|store, context, changes| {
         create_service(store, using("web", "key"), context, changes)

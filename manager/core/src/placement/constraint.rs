@@ -1,5 +1,5 @@
-//! Placement constraints as in Swarm, `node.labels.zone==eu` and `node.role!=manager`, and what
-//! people have asked for beside them: `in (…)`, `not in (…)`, `exists`, `not exists`, `<`, `>`.
+//! Placement constraints as in Swarm, such as `node.labels.zone==eu` and `node.role!=manager`,
+//! extended with `in (…)`, `not in (…)`, `exists`, `not exists`, `<` and `>`.
 
 mod contradiction;
 
@@ -12,19 +12,19 @@ pub use contradiction::contradiction;
 
 use crate::store::Node;
 
-/// One rule about a node.
+/// A parsed placement constraint.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Constraint {
     subject: Subject,
     rule: Rule,
 }
 
-/// What of a node a rule, or a spread, is about.
+/// The node attribute that a constraint or spread preference refers to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     /// `node.id`
     Id,
-    /// `node.hostname`: the node's name, which is the host's unless its agent was given another.
+    /// `node.hostname`: the node name, which defaults to the host name.
     Hostname,
     /// `node.ip`
     Ip,
@@ -34,15 +34,15 @@ pub enum Subject {
     PlatformOs,
     /// `node.platform.arch`
     PlatformArch,
-    /// `node.labels.NAME`: of operators.
+    /// `node.labels.NAME`: a label set by an operator.
     Label(String),
-    /// `engine.labels.NAME`: of the agent's flags.
+    /// `engine.labels.NAME`: a label set with the agent's flags.
     EngineLabel(String),
 }
 
 #[derive(Debug, Clone, PartialEq)]
 enum Rule {
-    /// Or none of them.
+    /// Matches any of `values`, or none of them if `wanted` is false.
     OneOf {
         values: Vec<Value>,
         wanted: bool,
@@ -60,47 +60,47 @@ enum Value {
     Range(IpNet),
 }
 
-/// A text that is not a constraint.
+/// Error returned when a string is not a valid constraint.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConstraintError {
-    /// No operator in it.
+    /// The constraint has no operator.
     #[error(
-        "constraint {text:?} has no operator; write it as node.labels.zone==eu; there are ==, !=, \
-         in (A, B), not in (A, B), exists, not exists, < and >"
+        "constraint {text:?} has no operator; write it as node.labels.zone==eu; valid operators: \
+         ==, !=, in (A, B), not in (A, B), exists, not exists, < and >"
     )]
     Operator {
-        /// The text as given.
+        /// The invalid constraint.
         text: String,
     },
-    /// Nothing that a node has.
+    /// The constraint refers to an unknown node attribute.
     #[error("constraint {text:?}: {source}")]
     Subject {
-        /// The text as given.
+        /// The invalid constraint.
         text: String,
-        /// What is wrong with it.
+        /// The underlying error.
         #[source]
         source: SubjectError,
     },
-    /// A value of another form.
+    /// The value is invalid for the attribute or operator.
     #[error("constraint {text:?}: {value:?} is not {wanted}")]
     Value {
-        /// The text as given.
+        /// The invalid constraint.
         text: String,
-        /// The value.
+        /// The invalid value.
         value: String,
-        /// What it has to be.
+        /// Description of the expected value.
         wanted: &'static str,
     },
 }
 
-/// A name of nothing that a node has.
+/// Error returned for an unknown node attribute.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "unknown subject {subject:?}; use node.id, node.hostname, node.ip, node.role, \
      node.platform.os, node.platform.arch, node.labels.NAME or engine.labels.NAME"
 )]
 pub struct SubjectError {
-    /// As given.
+    /// The unknown attribute.
     pub subject: String,
 }
 
@@ -128,7 +128,7 @@ impl FromStr for Subject {
 }
 
 impl Subject {
-    /// What the node has of it; none for a label that it lacks.
+    /// Returns the node's value for this attribute, or `None` if it has none.
     #[must_use]
     pub fn of(&self, node: &Node) -> Option<String> {
         let platform = || node.description.platform.clone().unwrap_or_default();
@@ -145,14 +145,14 @@ impl Subject {
     }
 }
 
-/// Where the node is to be found.
+/// Returns the IP of the node's advertised address.
 fn address(node: &Node) -> Option<IpAddr> {
     let text = &node.status.address;
     let host = text.rsplit_once(':').map_or(text.as_str(), |(host, _)| host);
     host.trim_matches(['[', ']']).parse().or_else(|_| text.parse()).ok()
 }
 
-/// Subject, operator and what follows it.
+/// Splits a constraint into subject, operator and operand.
 fn split(text: &str) -> Option<(&str, &str, &str)> {
     // `a==b` and `a!=b` need no spaces; a value may hold anything.
     let symbols = ["==", "!=", "<", ">"].into_iter();
@@ -218,7 +218,7 @@ impl FromStr for Constraint {
     }
 }
 
-/// The name that OCI images have for what uname(2) calls otherwise.
+/// Maps a uname(2) architecture name to its OCI name.
 fn architecture(name: &str) -> &str {
     match name {
         "x86_64" => "amd64",
@@ -229,14 +229,14 @@ fn architecture(name: &str) -> &str {
 }
 
 impl Constraint {
-    /// Whether the node meets the rule. A label it lacks equals nothing, and is neither less nor
-    /// greater than anything.
+    /// Returns whether the node satisfies the constraint. A missing label is not equal to, less
+    /// than or greater than any value.
     #[must_use]
     pub fn matches(&self, node: &Node) -> bool {
         self.holds(self.subject.of(node).as_deref())
     }
 
-    /// Whether it is met by a node that has this of its subject.
+    /// Evaluates the constraint against an attribute value.
     fn holds(&self, own: Option<&str>) -> bool {
         let compare =
             |holds: &dyn Fn(f64) -> bool| own.and_then(|own| own.parse().ok()).is_some_and(holds);
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_hold_or_not() {
+    fn evaluates_constraints() {
         for (text, holds) in [
             ("node.labels.zone==eu", true),
             ("node.labels.zone == us", false),
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_rule_is_told_why() {
+    fn reports_parse_errors() {
         for (text, words) in [
             ("node.labels.zone", "has no operator"),
             ("node.labels.zone in eu", "has no operator"),

@@ -1,4 +1,4 @@
-//! What is kept of a service's specs, whatever is asked of it.
+//! Property tests for revision history.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ fn assert_kept(store: &Store) {
     assert_eq!(
         but_for_replicas(&current.spec),
         but_for_replicas(&service.spec),
-        "the last is the one of now"
+        "the last revision matches the current spec"
     );
     assert_eq!(current.spec_version, service.spec_version);
     assert!(revisions.windows(2).all(|pair| pair[0].id.number + 1 == pair[1].id.number));
@@ -27,14 +27,14 @@ fn assert_kept(store: &Store) {
         assert!(one.spec_version <= service.last_spec_version);
         for other in &revisions {
             let are_same = one.spec.task == other.spec.task;
-            let words = "what tasks are made of has one version, and a version is of one";
+            let words = "task specs and spec versions must map one-to-one";
             assert_eq!(are_same, one.spec_version == other.spec_version, "{words}");
         }
     }
 }
 
 #[test]
-fn the_newest_ten_are_kept_and_the_one_of_now_is_the_last() {
+fn keeps_latest_ten_revisions_with_current_last() {
     for_any(100, any::<u64>(), |seed| {
         let mut random = Lcg(seed);
         let mut cluster = Cluster::default();
@@ -55,7 +55,7 @@ fn the_newest_ten_are_kept_and_the_one_of_now_is_the_last() {
                 }
                 1 => drop(spec.labels.insert("step".to_owned(), random.below(3).to_string())),
                 2 | 3 => {
-                    // Some come again, also after they are forgotten.
+                    // Images repeat, sometimes after their revision was pruned.
                     let image = format!("app:{}", random.below(15));
                     let task = spec.task.get_or_insert_default();
                     task.container.get_or_insert_default().image = image;
@@ -64,7 +64,7 @@ fn the_newest_ten_are_kept_and_the_one_of_now_is_the_last() {
                     let count = cluster.store.revisions(WEB).count() as u64;
                     back = cluster.store.revisions(WEB).nth(random.below(count) as usize).cloned();
                 }
-                // The same again.
+                // Reapply the unchanged spec.
                 _ => {}
             }
             cluster.commit(|store, context, changes| {
@@ -79,7 +79,7 @@ fn the_newest_ten_are_kept_and_the_one_of_now_is_the_last() {
             assert_eq!(service.mode(), ServiceMode::Replicated(replicas), "step {step}");
             assert!(service.last_spec_version >= old.last_spec_version);
             if let Some(revision) = back {
-                assert_eq!(service.spec.task, revision.spec.task, "as it was at {}", revision.id);
+                assert_eq!(service.spec.task, revision.spec.task, "the spec should match revision {}", revision.id);
             }
         }
     });

@@ -1,4 +1,4 @@
-//! What of a node is kept free for its tasks, and what is left, for people to see.
+//! Computes a node's reserved and free resources for display.
 
 use shoal_proto::v1::{GenericResource, Resources};
 
@@ -6,18 +6,18 @@ use super::generic_resources::Held;
 use super::node_usage::Amounts;
 use crate::store::{Node, Store};
 
-/// A node's resources as reservations have divided them.
+/// A node's reserved and free resources.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Room {
-    /// For the tasks that it has.
+    /// Resources reserved by the node's tasks.
     pub reserved: Resources,
-    /// For others. No pids: there is no bound.
+    /// Unreserved resources. PIDs are 0 if the host has no PID limit.
     pub free: Resources,
-    /// The same of what only people know the meaning of.
+    /// Unallocated generic resources.
     pub free_generic: Vec<GenericResource>,
 }
 
-/// How much room a node has.
+/// Computes the reserved and free resources of `node`.
 #[must_use]
 pub fn room(store: &Store, node: &Node) -> Room {
     let (mut reserved, mut held) = (Amounts::default(), Held::default());
@@ -30,7 +30,7 @@ pub fn room(store: &Store, node: &Node) -> Room {
         let free = u64::try_from(held.free(total)).unwrap_or(0);
         held.pick(total, free, &[])
     });
-    // A host may have lost some of what was promised of it.
+    // The host may now have less than was reserved.
     let resources = |amounts: Amounts| Resources {
         nano_cpus: amounts.nano_cpus.max(0),
         memory_bytes: amounts.memory_bytes.max(0),
@@ -47,7 +47,7 @@ mod tests {
     use crate::testing::{Cluster, GIB, node, placed, service, task, task_spec_of};
 
     #[test]
-    fn what_has_ended_holds_nothing() {
+    fn terminated_tasks_reserve_nothing() {
         let mut cluster = Cluster::default();
         let mut node = node(1);
         let gpus = |names: &[&str]| GenericResource {

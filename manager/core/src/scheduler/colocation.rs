@@ -1,6 +1,9 @@
-//! Services that can only run beside each other: they share namespaces, or a volume, which is of one node. Whoever
-//! gets a place first decides for all of them, and so goes where the others can go too, if there is such a node. Two
-//! that a third one shares with have to be on one node as well, though neither knows of the other.
+//! Placement of services that must be co-located because they share namespaces or a node-local
+//! volume.
+//!
+//! The first task to be scheduled determines the node for all of them, so it prefers a node on
+//! which the others also fit. Co-location is transitive: two services that share with a third must
+//! be on the same node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,26 +16,27 @@ use super::node_usage::{Amounts, Loads, NodeLoad, sources};
 use crate::placement::Rules;
 use crate::store::{Service, ServiceMode, Slot, Store, Task};
 
-/// What another service wants of the node.
+/// The node requirements of a co-located service.
 pub(super) struct Sharer {
     service: ServiceId,
-    /// How many it has; none: one on each node.
+    /// Number of slots, or `None` for a global service.
     slots: Option<u64>,
-    /// Its tasks go where the service's are, and not the other way round.
+    /// Whether this service follows the service being scheduled, rather than the reverse.
     follows: bool,
     rules: Rules,
-    /// Where each of its volumes is that some node has.
+    /// For each existing volume of this service, the nodes that have it.
     volumes: Vec<BTreeSet<NodeId>>,
     reserved: Amounts,
     generic: Vec<GenericReservation>,
-    /// Where its task is that goes with the one that is looked at.
+    /// Node of this service's task that is paired with the task being scheduled.
     place: Option<NodeId>,
 }
 
 impl Sharer {
-    /// Finds its task that goes with the one of a slot; `placed` has got its place just now.
+    /// Locates this service's task that is paired with `slot`. `placed` holds the tasks scheduled
+    /// in this run.
     pub(super) fn look(&mut self, store: &Store, placed: &[Task], slot: Slot) {
-        // Where it has fewer, they are shared out in turn.
+        // If this service has fewer slots, they are paired round-robin.
         let turn = self.slots.and_then(|slots| slot.0.saturating_sub(1).checked_rem(slots));
         self.place = turn.and_then(|turn| {
             let known = store.service_tasks(self.service).map(|task| &**task);
@@ -51,7 +55,7 @@ impl Sharer {
         }
     }
 
-    /// Whether its task can go to the node, as far as that does not hang on others.
+    /// Returns whether this service's task could run on the node, considered on its own.
     pub(super) fn fits(&self, load: &NodeLoad) -> bool {
         let is_elsewhere = !self.follows && self.place.is_some_and(|node| node != load.node.id);
         let mut generic = self.generic.iter();
@@ -62,7 +66,7 @@ impl Sharer {
     }
 }
 
-/// Whether a node has room for a task, and for all that are to come there with it.
+/// Returns whether the node has capacity for `task` and all co-located tasks that will follow it.
 pub(super) fn have_room(sharers: &[Sharer], task: &TaskSpec, load: &NodeLoad) -> bool {
     let to_come = sharers.iter().filter(|sharer| !sharer.is_on(load));
     let own = Amounts::reserved(task);
@@ -70,7 +74,7 @@ pub(super) fn have_room(sharers: &[Sharer], task: &TaskSpec, load: &NodeLoad) ->
     filter::lacking(wanted, load.available()).is_none()
 }
 
-/// Those of the service's stack that it shares with, and that these share with in turn.
+/// Returns the services in the same stack that are transitively co-located with `service`.
 pub(super) fn of(store: &Store, service: ServiceId, loads: &Loads) -> Vec<Sharer> {
     let Some((first, stack)) = store.service(service).and_then(|one| Some((one, one.stack?)))
     else {
@@ -112,7 +116,7 @@ pub(super) fn of(store: &Store, service: ServiceId, loads: &Loads) -> Vec<Sharer
     sharers.collect()
 }
 
-/// The first one's name, with those of the services whose tasks go where its own are, or where theirs are.
+/// Returns the name of the first service and of all services that transitively follow it.
 fn followers<'a>(known: &[&'a Arc<Service>]) -> BTreeSet<&'a str> {
     let mut followers: BTreeSet<&str> =
         known.first().map(|first| first.spec.name.as_str()).into_iter().collect();
@@ -135,7 +139,7 @@ fn are_together(one: &Arc<Service>, other: &Arc<Service>) -> bool {
         || volumes(task).any(|name| volumes(theirs).any(|their| their == name))
 }
 
-/// Volumes that are the same for all tasks.
+/// Returns the volume names that are not templated.
 fn volumes(task: &TaskSpec) -> impl Iterator<Item = &str> {
     sources(task).filter(|name| !name.contains("{{"))
 }

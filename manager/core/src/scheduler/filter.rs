@@ -1,4 +1,4 @@
-//! The rules that a node must pass to be given a task.
+//! Filters that a node must pass to be assigned a task.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::task_group::{HandedOver, Kind};
 use crate::placement::Broken;
 use crate::store::Task;
 
-/// The rule that a node broke.
+/// The reason why a node was filtered out.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Refusal {
     Down,
@@ -30,7 +30,7 @@ pub(super) enum Refusal {
 }
 
 impl Refusal {
-    /// In words, for that many nodes.
+    /// Describes this reason for `count` nodes, such as "2 lack memory".
     pub(super) fn describe(&self, count: usize) -> String {
         let verb = |one: &str, many: &str| (if count == 1 { one } else { many }).to_owned();
         let place = |topology: &str| match topology {
@@ -40,8 +40,8 @@ impl Refusal {
         match self {
             Self::Down => format!("{count} {} down", verb("is", "are")),
             Self::NotActive(state) => format!("{count} {} {state}", verb("is", "are")),
-            Self::Trouble(what) => format!("{count} {} in trouble ({what})", verb("is", "are")),
-            Self::Platform => format!("{count} {} of another platform", verb("is", "are")),
+            Self::Trouble(what) => format!("{count} {} unschedulable ({what})", verb("is", "are")),
+            Self::Platform => format!("{count} {} on an unsupported platform", verb("is", "are")),
             Self::Cpu => format!("{count} {} cpu", verb("lacks", "lack")),
             Self::Memory => format!("{count} {} memory", verb("lacks", "lack")),
             Self::Pids => format!("{count} {} pids", verb("lacks", "lack")),
@@ -78,14 +78,14 @@ impl Refusal {
         }
     }
 
-    /// There would be room without other tasks.
+    /// Returns whether the reason is insufficient capacity, which preemption could fix.
     pub(super) fn is_for_want_of_room(&self) -> bool {
         matches!(self, Self::Cpu | Self::Memory | Self::Pids | Self::Generic(_))
     }
 }
 
-/// The first rule that the node breaks; none when it may run the task. What older tasks of its slot
-/// have there counts as free for one that starts after them.
+/// Returns the first filter that the node fails, or `None` if it can run the task. Resources of the
+/// tasks that it will replace count as free.
 pub(super) fn refusal(
     kind: &Kind,
     task: &Task,
@@ -95,7 +95,7 @@ pub(super) fn refusal(
     standing(kind, task, load, handed_over).or_else(|| room(task, load, handed_over))
 }
 
-/// The rules that no other task's end would change.
+/// Applies the filters that do not concern capacity and are not resolved by preemption.
 pub(super) fn standing(
     kind: &Kind,
     task: &Task,
@@ -113,7 +113,7 @@ pub(super) fn standing(
         .or_else(|| load.has_host_port(task, older(handed_over)).then_some(Refusal::HostPort))
 }
 
-/// Those that the task takes over from on the node.
+/// Returns the tasks on this node that the new task will replace.
 pub(super) fn older(handed_over: Option<&HandedOver>) -> &[Arc<Task>] {
     handed_over.map(|handed_over| handed_over.older.as_slice()).unwrap_or_default()
 }
@@ -137,7 +137,7 @@ fn rules(kind: &Kind, load: &NodeLoad) -> Option<Refusal> {
     })
 }
 
-/// Namespaces and volumes are shared on one node.
+/// Requires the node to host the tasks whose namespaces or volumes are shared.
 fn companion(kind: &Kind, load: &NodeLoad) -> Option<Refusal> {
     let is_here = |other: &Arc<Task>| other.node == Some(load.node.id);
     let mut companions = kind.companions.iter();
@@ -145,8 +145,8 @@ fn companion(kind: &Kind, load: &NodeLoad) -> Option<Refusal> {
     Some(Refusal::Companion(service.clone()))
 }
 
-/// A volume that some node has is used where it is. A task of a global service has its own on each
-/// node.
+/// Requires a node that has the task's existing volumes. Global services are exempt, because they
+/// use a separate volume on each node.
 fn volume(kind: &Kind, task: &Task, load: &NodeLoad) -> Option<Refusal> {
     if task.only_node.is_some() {
         return None;
@@ -162,7 +162,7 @@ fn full(kind: &Kind, load: &NodeLoad, handed_over: Option<&HandedOver>) -> Optio
     (others >= bound).then_some(Refusal::Full(bound))
 }
 
-/// Whether what the task reserves is there.
+/// Requires enough free capacity for the task's reservations.
 pub(super) fn room(
     task: &Task,
     load: &NodeLoad,
@@ -178,7 +178,7 @@ pub(super) fn room(
 }
 
 pub(super) fn lacking(wanted: Amounts, available: Amounts) -> Option<Refusal> {
-    // One that reserves nothing fits also where more was reserved than there is by now.
+    // A task without a reservation fits even on an overcommitted node.
     let lacks = |wanted: i64, available: i64| wanted > 0 && wanted > available;
     if lacks(wanted.nano_cpus, available.nano_cpus) {
         return Some(Refusal::Cpu);

@@ -1,4 +1,4 @@
-//! What tasks hold of a node's generic resources, and what a task gets of the rest.
+//! Tracks and allocates a node's generic resources.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use shoal_proto::v1::GenericResource;
 
 use super::node_usage::count_down;
 
-/// All that is held of one node, by kind.
+/// The allocated generic resources of one node, by kind.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Held {
     kinds: BTreeMap<String, Kind>,
@@ -14,10 +14,10 @@ pub(super) struct Held {
 
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Kind {
-    /// Of those without names.
+    /// Number of allocated unnamed units.
     count: u64,
-    /// Those with names, and how many hold each: one that takes over has it together with the one
-    /// before it.
+    /// Number of holders of each named resource. A replacement task temporarily shares it with its
+    /// predecessor.
     names: BTreeMap<String, usize>,
 }
 
@@ -41,7 +41,8 @@ impl Held {
         }
     }
 
-    /// How many of what the node has of a kind nobody holds; less than none when it has fewer by now.
+    /// Returns the number of free units of a resource. Negative if the node now has fewer than are
+    /// allocated.
     pub(super) fn free(&self, total: &GenericResource) -> i64 {
         let held = self.kinds.get(&total.kind);
         let sum = |count: u64, names: usize| {
@@ -51,8 +52,8 @@ impl Held {
         sum(total.count, total.names.len()) - held
     }
 
-    /// So many of what the node has of a kind, the lowest names first; none when too few are free.
-    /// What is handed over, of the same kind, counts as free.
+    /// Selects `count` free units, lowest names first, or returns `None` if there are too few.
+    /// Resources in `handed_over` count as free.
     pub(super) fn pick(
         &self,
         total: &GenericResource,

@@ -1,4 +1,4 @@
-//! What the tasks on a node take of it.
+//! Tracks the resources that tasks use on each node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,35 +13,35 @@ use shoal_proto::{NodeId, ServiceId, Timestamp};
 use super::generic_resources::Held;
 use crate::store::{Node, Store, Task};
 
-/// So many failures of a service on a node...
+/// Number of recent failures after which a node is deprioritized for a task group.
 const FAILURES: usize = 3;
-/// ...in so short a time, and other nodes are better for it.
+/// Window in which failures count as recent.
 const LATELY: Duration = Duration::from_secs(300);
 
-/// All nodes, in the order of their ids.
+/// The loads of all nodes, sorted by node ID.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Loads {
     places: BTreeMap<NodeId, usize>,
     loads: Vec<NodeLoad>,
 }
 
-/// A node and what is promised of it.
+/// A node and the resources reserved on it.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct NodeLoad {
     pub(super) node: Arc<Node>,
-    /// Tasks that are not over.
+    /// Number of non-terminal tasks.
     pub(super) tasks: usize,
     by_service: BTreeMap<ServiceId, usize>,
     promised: Amounts,
     generic: Held,
-    /// How many tasks have each.
+    /// Number of tasks that use each (protocol, port).
     host_ports: BTreeMap<(i32, u32), usize>,
     volumes: BTreeMap<String, usize>,
-    /// Tasks that failed here.
+    /// Times of task failures on this node, by service and spec version.
     failures: BTreeMap<(ServiceId, u64), Vec<Timestamp>>,
 }
 
-/// What can be promised of a node.
+/// Quantities of the reservable resources.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Amounts {
     pub(super) nano_cpus: i64,
@@ -137,7 +137,7 @@ impl Loads {
         self.number();
     }
 
-    /// In an order that does not depend on what came first.
+    /// Returns a copy in canonical order, for comparisons.
     #[cfg(test)]
     pub(super) fn sorted(&self) -> Self {
         let mut sorted = self.clone();
@@ -196,7 +196,7 @@ impl NodeLoad {
         }
     }
 
-    /// Undoes [`Self::add`] of the task as it was then.
+    /// Undoes [`Self::add`]. `task` must be in the state in which it was added.
     fn remove(&mut self, task: &Task) {
         if let Some(at) = failed_at(task) {
             let kind = (task.service, task.spec_version);
@@ -228,8 +228,7 @@ impl NodeLoad {
         self.by_service.get(&service).copied().unwrap_or(0)
     }
 
-    /// What no reservation has taken. Of pids there are as many as one likes where the host has no
-    /// bound.
+    /// Returns the unreserved resources. PIDs are unlimited if the host has no PID limit.
     pub(super) fn available(&self) -> Amounts {
         let total = Amounts::from(self.node.description.resources.unwrap_or_default());
         let mut left = total.minus(self.promised);
@@ -239,7 +238,7 @@ impl NodeLoad {
         left
     }
 
-    /// How full it is, in thousandths of what is short most.
+    /// Returns the reserved share of CPU or memory, whichever is higher, in thousandths.
     pub(super) fn fullness(&self) -> u64 {
         let total = Amounts::from(self.node.description.resources.unwrap_or_default());
         let part = |used: i64, total: i64| match (u64::try_from(used), u64::try_from(total)) {
@@ -250,8 +249,8 @@ impl NodeLoad {
         cpu.max(part(self.promised.memory_bytes, total.memory_bytes))
     }
 
-    /// What a task gets of the node's generic resources for one of its reservations; none when too
-    /// little is left. What the older tasks hold that it takes over from counts as free.
+    /// Selects generic resources for one reservation, or returns `None` if too few are free.
+    /// Resources of the `older` tasks being replaced count as free.
     pub(super) fn generic_part(
         &self,
         wanted: &GenericReservation,
@@ -264,15 +263,14 @@ impl NodeLoad {
         self.generic.pick(total, wanted.count, &handed_over)
     }
 
-    /// How many of a kind of generic resources nobody holds.
+    /// Returns the number of free units of a generic resource.
     pub(super) fn generic_free(&self, kind: &str) -> i64 {
         let mut kinds = self.node.description.generic_resources.iter();
         let total = kinds.find(|total| total.kind == kind);
         total.map_or(0, |total| self.generic.free(total))
     }
 
-    /// Whether another than the older tasks that it takes over from has a host port that the task
-    /// needs.
+    /// Returns whether a host port that `task` needs is used by a task other than those in `older`.
     pub(super) fn has_host_port(&self, task: &Task, older: &[Arc<Task>]) -> bool {
         host_ports(task).any(|port| {
             let holders = self.host_ports.get(&port).copied().unwrap_or(0);
@@ -281,13 +279,13 @@ impl NodeLoad {
         })
     }
 
-    /// Whether the volume's files are here, or will be.
+    /// Returns whether the volume exists on this node or will be created by an assigned task.
     pub(super) fn has_volume(&self, name: &str) -> bool {
         self.volumes.contains_key(name)
             || self.node.description.volumes.iter().any(|volume| volume == name)
     }
 
-    /// Whether tasks of a kind keep failing here.
+    /// Returns whether the task group has failed repeatedly on this node in the recent past.
     pub(super) fn fails(&self, kind: (ServiceId, u64), now: SystemTime) -> bool {
         let times = self.failures.get(&kind).map(Vec::as_slice).unwrap_or_default();
         let lately = times.iter().filter(|time| apart(now, system_time(time)) < LATELY);
@@ -300,13 +298,13 @@ fn failed_at(task: &Task) -> Option<Timestamp> {
     has_failed.then_some(task.status.since).flatten()
 }
 
-/// Ports in host mode that have a number, with those that the node has picked for the others.
+/// Returns the task's host-mode ports, including those assigned by its node.
 fn host_ports(task: &Task) -> impl Iterator<Item = (i32, u32)> {
     task.status.host_ports(&task.ports).map(|port| (port.protocol, port.published_port))
 }
 
-/// The task's named volumes whose files matter, with what placeholders in their names stand for; one
-/// that hangs on its node has no place of its own.
+/// Returns the task's non-movable named volumes with slot and service placeholders expanded. Names
+/// with other placeholders do not constrain placement and are omitted.
 pub(super) fn volumes(task: &Task) -> Vec<String> {
     let slot = task.slot.to_string();
     let fill_in = |name: &str| {
@@ -321,12 +319,12 @@ pub(super) fn volumes(task: &Task) -> Vec<String> {
     sources(&task.spec).filter_map(fill_in).collect()
 }
 
-/// Whether the volumes are others for each task.
+/// Returns whether any volume name is templated and may differ per task.
 pub(super) fn has_own_volumes(spec: &TaskSpec) -> bool {
     sources(spec).any(|name| name.contains("{{"))
 }
 
-/// The names of named volumes whose files matter, as they are written.
+/// Returns the unexpanded names of the non-movable named volumes.
 pub(super) fn sources(spec: &TaskSpec) -> impl Iterator<Item = &str> {
     let mounts = spec.container.iter().flat_map(|container| &container.mounts);
     let named = mounts.filter(|mount| {

@@ -1,8 +1,8 @@
-//! Tasks that end so that more important ones find room.
+//! Preempts lower-priority tasks to free capacity for higher-priority tasks.
 //!
-//! Only what lacks cpu, memory, pids or generic resources is helped so, by as few and as
-//! unimportant tasks as can be, all on one node. Room that is being made is given to who asked for it
-//! first and not made twice.
+//! Preemption only applies to a lack of CPU, memory, PIDs or generic resources. It stops as few
+//! tasks as possible, of the lowest priority, on a single node. Capacity that is being freed goes
+//! to the first task that claims it and is not freed twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,35 +15,35 @@ use super::node_usage::{Amounts, Loads, NodeLoad};
 use super::task_group::Kind;
 use crate::store::{Store, Task};
 
-/// What was promised in this run of generic resources that are not free yet, by node and kind. All
-/// else that is promised is among the loads.
+/// Preemption state for one scheduler run. Tracks claims, by node and kind, on generic resources
+/// that are not free yet. Other claims are included in the node loads.
 #[derive(Debug, Default)]
 pub(super) struct Preemption {
     claims: BTreeMap<NodeId, BTreeMap<String, u64>>,
-    /// What was promised in this run with what older tasks hand over: it is counted twice among the loads.
+    /// Resources claimed in this run that older tasks will hand over. The loads count them twice.
     handed_over: BTreeMap<NodeId, Amounts>,
-    /// Whom this run has told to end: the store does not know it yet.
+    /// Tasks preempted in this run, which the store does not reflect yet.
     told: BTreeSet<TaskId>,
 }
 
-/// The highest priority of those that end, how many they are, and where.
+/// Cost of a preemption: the highest victim priority, the number of victims and the node ID.
 type Cost = (i32, usize, NodeId);
 
-/// Whom it costs, and who hands over what it has.
+/// A preemption option: its cost, its victims and the older tasks that hand over resources.
 type Way = (Cost, Vec<Arc<Task>>, Vec<Arc<Task>>);
 
-/// Room that is being made for a task.
+/// A plan to free capacity for a task.
 pub(super) struct Room {
-    /// Tasks to end.
+    /// Tasks to stop.
     pub(super) victims: Vec<Arc<Task>>,
-    /// The task as it will be on the node, with what is free there of generic resources already.
+    /// The task as it will be assigned, including the generic resources that are already free.
     pub(super) promised: Task,
-    /// For the task that waits.
+    /// Status message for the waiting task.
     pub(super) words: String,
 }
 
 impl Preemption {
-    /// None when no other task's end would help.
+    /// Plans the cheapest preemption for `task`. Returns `None` if preemption cannot help.
     pub(super) fn make_room(
         &mut self,
         store: &Store,
@@ -96,12 +96,12 @@ impl Preemption {
                 (wanted.count - count).saturating_sub(taken_over);
         }
         let name = &load.node.spec.name;
-        let words = format!("waits for room: tasks of a lower priority end on {name}");
+        let words = format!("waiting for lower-priority tasks to stop on {name}");
         Some(Room { victims, promised, words })
     }
 
-    /// Whose end makes enough room on the node; none at all when what ends already does. What older tasks of
-    /// its slot have there is the task's own.
+    /// Selects the tasks to stop so that `task` fits on the node. The list is empty if tasks that
+    /// are already stopping free enough. Resources of `older` count as free.
     fn victims(
         &self,
         store: &Store,
@@ -132,7 +132,7 @@ impl Preemption {
             free.add(victim);
             victims.push(Arc::clone(victim));
         }
-        // The last ones may have been enough without the first.
+        // Drop victims that later victims made unnecessary.
         let mut index = 0;
         while index < victims.len() {
             free.remove(&victims[index]);
@@ -147,13 +147,13 @@ impl Preemption {
     }
 }
 
-/// What would be free on a node.
+/// The resources that would be free on a node after preemption.
 struct Free {
     amounts: Amounts,
     generic: BTreeMap<String, i64>,
 }
 
-/// How much a task has of a kind of generic resources.
+/// Returns the number of units of a generic resource that the task holds.
 fn held(task: &Task, kind: &str) -> i64 {
     let held = task.generic_resources.iter().filter(|resource| resource.kind == kind);
     held.map(|resource| resource.count as i64 + resource.names.len() as i64).sum()

@@ -1,7 +1,7 @@
-//! Even over the values of labels, level by level: among those with the fewest tasks of the
-//! service on the first level those with the fewest on the second, and so on; then the best node.
+//! Spreads tasks over topology levels: picks the group with the fewest tasks of the service at each
+//! level, then the best node in that group.
 //!
-//! While tasks are being placed, nodes only fill up: a node that refused one refuses the next.
+//! Nodes only fill up during a run, so a node that rejects one task also rejects the next.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -10,7 +10,7 @@ use super::node_usage::{Loads, NodeLoad};
 use super::task_group::Rank;
 use crate::placement::Subject;
 
-/// Tasks of a service by what the nodes have of each level.
+/// A service's task counts per group at each topology level.
 #[derive(Debug, Default)]
 pub(super) struct Groups {
     levels: Vec<Subject>,
@@ -18,7 +18,7 @@ pub(super) struct Groups {
 }
 
 impl Groups {
-    /// `count` says how many a node has.
+    /// Builds the counts, using `count` for the number of tasks on each node.
     pub(super) fn of(
         levels: Vec<Subject>,
         loads: &Loads,
@@ -31,7 +31,7 @@ impl Groups {
         groups
     }
 
-    /// A node without a label is one of those whose label is empty.
+    /// Returns the node's value at each level. A missing label counts as an empty value.
     fn path(&self, load: &NodeLoad) -> Vec<String> {
         self.levels.iter().map(|level| level.of(&load.node).unwrap_or_default()).collect()
     }
@@ -46,7 +46,7 @@ impl Groups {
         }
     }
 
-    /// Tasks of the service in the node's group of each level.
+    /// Returns the task count of the node's group at each level.
     pub(super) fn counts(&self, load: &NodeLoad) -> Vec<usize> {
         let path = self.path(load);
         let count = |level| self.counts.get(&path[..level]).copied().unwrap_or(0);
@@ -54,13 +54,13 @@ impl Groups {
     }
 }
 
-/// The nodes that may be taken, so that many equal tasks don't look at all nodes each.
+/// A priority tree of candidate nodes, which avoids scanning all nodes for each identical task.
 #[derive(Debug)]
 pub(super) enum Tree {
-    /// By count of tasks and number of the child.
+    /// A topology level, with its children ordered by (task count, child index).
     Inner { order: BTreeSet<(usize, usize)>, children: Vec<Tree> },
-    /// The best first. A rank only gets worse, so that one that is out of date is found when it
-    /// comes first.
+    /// Nodes, best first. Ranks are refreshed lazily: a stale rank is too optimistic, so it is
+    /// corrected when it reaches the top.
     Leaf(BinaryHeap<Reverse<(Rank, usize)>>),
 }
 
@@ -90,7 +90,7 @@ impl Tree {
         Self::Inner { order, children }
     }
 
-    /// The best node that is not refused; it stays, for the next one.
+    /// Returns the best node that is not rejected. The node remains a candidate for later tasks.
     pub(super) fn take(
         &mut self,
         refused: &dyn Fn(usize) -> bool,
@@ -113,7 +113,7 @@ impl Tree {
                     }
                     let current = rank(index);
                     nodes.push(Reverse((current, index)));
-                    // Packed nodes get better as they fill: one that has stays the best.
+                    // With packing, a node's rank improves as it fills, so it stays the best.
                     if current <= noted {
                         return Some(index);
                     }
@@ -124,7 +124,7 @@ impl Tree {
     }
 }
 
-/// The levels of a service's spread.
+/// Parses a service's spread preferences into topology levels.
 pub(super) fn levels(service: &[String]) -> Vec<Subject> {
     service.iter().filter_map(|text| text.parse().ok()).collect()
 }

@@ -1,4 +1,4 @@
-//! Where tasks go, and what is said of those that go nowhere.
+//! Tests for task placement and scheduling errors.
 
 mod placement;
 mod preemption;
@@ -20,7 +20,7 @@ use crate::placement::{Constraint, ConstraintError};
 use crate::store::{Changes, Node, Predecessor, Service, Store, Task};
 use crate::testing::{Cluster, GIB, Lcg, host_port, node, pending, placed, service, task};
 
-/// A scheduler that has just begun.
+/// Runs a newly created scheduler once.
 pub(super) fn run(
     store: &Store,
     context: &mut Context<'_>,
@@ -48,7 +48,7 @@ fn label(node: &mut Node, name: &str, value: &str) {
     node.spec.labels.insert(name.to_owned(), value.to_owned());
 }
 
-/// The node of each task by id, 0 for none.
+/// Returns the node number of each task in ID order, or 0 if it is unscheduled.
 fn places(cluster: &Cluster, service: &Service) -> Vec<u128> {
     let tasks = cluster.store.service_tasks(service.id);
     tasks.map(|task| task.node.map_or(0, |node| node.bits())).collect()
@@ -57,13 +57,13 @@ fn places(cluster: &Cluster, service: &Service) -> Vec<u128> {
 type Obstacle = fn(&mut Node, &mut Task);
 
 #[test]
-fn every_rule_refuses_with_its_reason() {
+fn each_filter_reports_its_reason() {
     let cases: [(&str, Obstacle); 10] = [
         ("1 is down", |node, _| node.status.set_state(NodeState::Down)),
         ("1 is down", |node, _| node.status.set_state(NodeState::Unknown)),
         ("1 is paused", |node, _| node.spec.set_availability(NodeAvailability::Pause)),
         ("1 is drained", |node, _| node.spec.set_availability(NodeAvailability::Drain)),
-        ("1 is in trouble (disk full)", |node, _| {
+        ("1 is unschedulable (disk full)", |node, _| {
             node.status.unschedulable_reason = Some(
                 shoal_proto::v1::NodeCondition::DiskFull.with_message("1KiB of 1GiB are free"),
             );
@@ -75,7 +75,7 @@ fn every_rule_refuses_with_its_reason() {
             label(node, "a", "b");
             constrain(task, &["node.role==worker", "node.labels.a!=b"]);
         }),
-        // Whoever wrote it into the store: what can't be read is not met.
+        // An unparsable constraint in the store matches no node.
         ("1 does not meet nonsense", |_, task| constrain(task, &["nonsense"])),
     ];
     for (reason, set) in cases {
@@ -121,7 +121,7 @@ fn the_reason_counts_every_node_once() {
 }
 
 #[test]
-fn a_refused_task_is_written_once_and_placed_when_a_node_fits() {
+fn error_is_written_once_and_cleared_on_placement() {
     let mut cluster = Cluster::default();
     let mut host = node(1);
     host.status.set_state(NodeState::Down);
@@ -129,7 +129,7 @@ fn a_refused_task_is_written_once_and_placed_when_a_node_fits() {
     cluster.put(pending(task(1, &service(1, "web", 1), 1)));
     schedule(&mut cluster);
     let (_, again) = cluster.propose(run);
-    assert!(again.is_empty(), "nothing new to say");
+    assert!(again.is_empty(), "an unchanged error is not rewritten");
 
     cluster.put(node(1));
     schedule(&mut cluster);
@@ -139,7 +139,7 @@ fn a_refused_task_is_written_once_and_placed_when_a_node_fits() {
 }
 
 #[test]
-fn constraints_read_what_a_node_says_of_itself() {
+fn constraints_match_node_attributes() {
     let mut host = node(1);
     host.spec.set_role(NodeRole::Manager);
     label(&mut host, "zone", "eu");
@@ -166,11 +166,11 @@ fn constraints_read_what_a_node_says_of_itself() {
         assert!(met(format!("{subject}!={other}")), "{subject}");
     }
     let met = |text: &str| text.parse::<Constraint>().unwrap().matches(&host);
-    assert!(!met("node.labels.rack==1") && met("node.labels.rack!=1"), "a label it lacks");
+    assert!(!met("node.labels.rack==1") && met("node.labels.rack!=1"), "missing label");
 }
 
 #[test]
-fn what_is_no_constraint_is_refused() {
+fn rejects_invalid_constraints() {
     for text in ["", "node.role", "node.role=manager"] {
         let refused = text.parse::<Constraint>();
         assert_eq!(refused, Err(ConstraintError::Operator { text: text.to_owned() }));
@@ -196,13 +196,13 @@ fn tasks_of_a_service_spread_over_the_nodes() {
 }
 
 #[test]
-fn among_nodes_with_equal_shares_of_the_service_the_emptiest_wins() {
+fn ties_go_to_least_loaded_node() {
     let mut cluster = Cluster::default();
     let (web, other) = (service(1, "web", 4), service(2, "other", 9));
     for number in 1..=3 {
         cluster.put(node(number));
     }
-    // What has ended on node 3 weighs nothing.
+    // The terminated tasks on node 3 do not count.
     for (number, host, state) in [
         (11, 1, TaskState::Running),
         (12, 1, TaskState::Starting),
@@ -225,7 +225,7 @@ fn host_port_of(published: u32, protocol: PortProtocol) -> PortSpec {
 }
 
 #[test]
-fn a_host_port_is_open_once_on_a_node() {
+fn host_port_is_exclusive_per_node() {
     let mut cluster = Cluster::default();
     let web = service(1, "web", 4);
     cluster.put(node(1));
@@ -249,7 +249,7 @@ fn a_host_port_is_open_once_on_a_node() {
 }
 
 #[test]
-fn a_host_port_that_the_node_picks_is_never_in_use() {
+fn dynamic_host_ports_do_not_conflict() {
     let mut cluster = Cluster::default();
     let web = service(1, "web", 2);
     cluster.put(node(1));
@@ -262,7 +262,7 @@ fn a_host_port_that_the_node_picks_is_never_in_use() {
 }
 
 #[test]
-fn a_host_port_goes_where_no_node_has_picked_it() {
+fn fixed_host_port_avoids_node_assigned_port() {
     let mut cluster = Cluster::default();
     let (web, api) = (service(1, "web", 1), service(2, "api", 1));
     cluster.put(node(1));
@@ -283,7 +283,7 @@ fn a_host_port_goes_where_no_node_has_picked_it() {
 }
 
 #[test]
-fn a_task_is_held_back_until_its_time() {
+fn task_is_not_scheduled_before_its_delay() {
     let mut cluster = Cluster::default();
     let web = service(1, "web", 2);
     let at = |seconds| cluster.now + Duration::from_secs(seconds);
@@ -303,7 +303,7 @@ fn a_task_is_held_back_until_its_time() {
     assert_eq!(places(&cluster, &web), [1, 1]);
 }
 
-/// CPU and memory of the node that nothing on it has reserved.
+/// Returns the node's unreserved CPU and memory.
 fn free(store: &Store, node: &Node) -> (i64, i64) {
     let total = node.description.resources.unwrap();
     let here = store.tasks().filter(|task| task.node == Some(node.id));
@@ -317,7 +317,7 @@ fn free(store: &Store, node: &Node) -> (i64, i64) {
 }
 
 #[test]
-fn no_node_is_promised_away_twice_and_no_task_waits_that_would_fit() {
+fn never_overcommits_or_leaves_fitting_task_pending() {
     for seed in 0..30 {
         let mut random = Lcg(seed);
         let mut cluster = Cluster::default();
@@ -355,7 +355,7 @@ fn no_node_is_promised_away_twice_and_no_task_waits_that_would_fit() {
 }
 
 #[test]
-fn a_node_that_comes_and_goes_is_taken_only_when_there_is_no_other() {
+fn flapping_node_is_last_resort() {
     let mut cluster = Cluster::default();
     let web = service(1, "web", 2);
     let mut unsteady = node(1);
@@ -377,20 +377,20 @@ fn a_node_that_comes_and_goes_is_taken_only_when_there_is_no_other() {
     assert_eq!(places(&cluster, &web), [2, 2, 1]);
 }
 
-/// A task of the service's that goes on from one that ran on that node.
+/// Creates a pending task whose predecessor is `earlier`.
 fn after(number: u128, service: &Service, earlier: &Task) -> Task {
     let predecessor = Predecessor { task: earlier.id, same_spec: true, beside: false };
     Task { predecessors: vec![predecessor], ..pending(task(number, service, earlier.slot.0)) }
 }
 
 #[test]
-fn the_next_attempt_goes_where_the_last_has_left_its_files() {
+fn replacement_prefers_node_with_its_storage() {
     let web = service(1, "web", 1);
     let place = |change: &dyn Fn(&mut Cluster, &mut Task, &mut Task)| {
         let mut cluster = Cluster::default();
         (1..=3).for_each(|number| drop(cluster.put(node(number))));
         let mut failed = placed(task(1, &web, 1), 2, TaskState::Failed);
-        // Node 2 has the most to do: nobody else would go there.
+        // Node 2 is the busiest, so it would not be chosen otherwise.
         for other in 10..14 {
             cluster.put(placed(task(other, &service(2, "db", 4), 1), 2, TaskState::Running));
         }
@@ -408,9 +408,9 @@ fn the_next_attempt_goes_where_the_last_has_left_its_files() {
         away.status.set_state(NodeState::Down);
         cluster.put(away);
     };
-    assert_ne!(place(&down), Some(2), "it is down");
-    assert_ne!(place(&|_, _, next| reserve(next, 5_000_000_000, 0)), Some(2), "it has no room");
-    assert_ne!(place(&|_, failed, _| failed.moving = true), Some(2), "it was sent away");
+    assert_ne!(place(&down), Some(2), "the node is down");
+    assert_ne!(place(&|_, _, next| reserve(next, 5_000_000_000, 0)), Some(2), "the node lacks capacity");
+    assert_ne!(place(&|_, failed, _| failed.moving = true), Some(2), "the task is being moved");
     for has_volumes in [false, true] {
         let with_full_disk = |availability| {
             place(&|cluster, failed, _| {

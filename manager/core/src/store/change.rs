@@ -1,4 +1,5 @@
-//! Changes as control loops and the API propose them, and what the store answers.
+//! Changes proposed by the control loops and the API, and the events or conflicts that result from
+//! applying them.
 
 use std::sync::Arc;
 
@@ -10,63 +11,64 @@ use super::object::{Meta, Service, Task};
 use super::unique_keys::Claim;
 use crate::context::Context;
 
-/// One step of a change set.
+/// One operation in a change set.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Change {
-    /// Makes the object, or replaces the version that the writer had read.
+    /// Creates an object or replaces the version that the writer read.
     Put {
         /// The version read; 0 for an object that must not exist yet.
         expected: u64,
         /// The new content; its version is set when it commits.
         object: Object,
     },
-    /// Takes the object away.
+    /// Deletes an object.
     Delete {
         /// The version read.
         expected: u64,
-        /// Which.
+        /// The object to delete.
         key: Key,
     },
-    /// Does nothing; the object must still be of that version.
+    /// Asserts that an object still has the given version, without modifying it.
     Expect {
         /// The version read.
         version: u64,
-        /// Which.
+        /// The object to check.
         key: Key,
     },
-    /// An agent's report of a task. One that would lower the state, or of a task that is gone, is dropped.
+    /// A task status report from an agent. Dropped if it would move the state backward or the task
+    /// no longer exists.
     Report {
-        /// Which task.
+        /// The task ID.
         task: TaskId,
-        /// What its agent saw.
+        /// The reported status.
         status: TaskStatus,
     },
-    /// What was seen of a node. It has no version: who has decided on what operators want of the node
-    /// need not decide anew.
+    /// An update to a node's observed state. It is unversioned, so it does not invalidate decisions
+    /// based on the node's spec.
     Observe {
-        /// Which node.
+        /// The node ID.
         node: NodeId,
-        /// What is another now.
+        /// The new observed state.
         seen: Seen,
     },
-    /// Something that has happened on a node, for people to read. It changes no object, and gets its number
-    /// when it commits.
+    /// Appends a node event to the history without changing any object. The entry is numbered on
+    /// commit.
     Tell(Box<HistoryEntry>),
 }
 
-/// A part of a node that nobody decides on.
+/// A part of a node's observed state.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Seen {
-    /// All that its agent says of the host.
+    /// The host description reported by the agent.
     Description(Box<NodeDescription>),
-    /// The volumes among that.
+    /// Only the volume list of the description.
     Volumes(Vec<String>),
-    /// Whether it can be reached.
+    /// The node's status, including reachability.
     Status(NodeStatus),
 }
 
 impl Change {
-    /// What it changes; none when it only expects something.
+    /// Returns the key of the object that this change modifies, if any.
     #[must_use]
     pub fn changed(&self) -> Option<Key> {
         match self {
@@ -79,63 +81,63 @@ impl Change {
     }
 }
 
-/// Why a change set was refused. Nothing of it was done.
+/// The reason why a change set was rejected. None of its changes were applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Conflict {
-    /// Someone else changed the object first. Read again and retry.
-    #[error("{key} changed meanwhile: expected version {expected}, found {found}")]
+    /// The object was modified concurrently. Read it again and retry.
+    #[error("{key} was modified concurrently: expected version {expected}, found {found}")]
     Stale {
         /// The object.
         key: Key,
         /// The version the writer had read.
         expected: u64,
-        /// The version there is; 0 for none.
+        /// The current version, or 0 if the object does not exist.
         found: u64,
     },
-    /// Another object has what this one claims.
+    /// An exclusive resource is already held by another object.
     #[error("{claim} is taken by {holder}")]
     Taken {
-        /// What both want.
+        /// The contested resource.
         claim: Box<Claim>,
-        /// Who has it.
+        /// The object that holds the resource.
         holder: Key,
-        /// Who wants it too.
+        /// The object that requested the resource.
         by: Key,
     },
-    /// What an object refers to is not there.
-    #[error("{by} needs {key}, which is not there")]
+    /// A referenced object does not exist.
+    #[error("{by} references {key}, which does not exist")]
     Missing {
-        /// What is not there.
+        /// The missing object.
         key: Key,
-        /// What refers to it.
+        /// The referencing object.
         by: Key,
     },
-    /// What is to go is referred to.
+    /// An object cannot be deleted because it is still referenced.
     #[error("{key} is used by {by}")]
     InUse {
-        /// What is to go.
+        /// The object being deleted.
         key: Key,
-        /// What refers to it.
+        /// The referencing object.
         by: Key,
     },
 }
 
-/// What a committed change did.
+/// The effect of a committed change.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event {
-    /// An object is new or has changed.
+    /// An object was created or updated.
     Put {
-        /// Before; none for a new object.
+        /// The previous value, or `None` for a new object.
         old: Option<Object>,
-        /// Now.
+        /// The new value.
         new: Object,
     },
-    /// An object is gone.
+    /// An object was deleted.
     Deleted(Object),
 }
 
 impl Event {
-    /// Which object it is about.
+    /// Returns the key of the affected object.
     #[must_use]
     pub fn key(&self) -> Key {
         match self {
@@ -144,18 +146,18 @@ impl Event {
         }
     }
 
-    /// The task that an agent has brought further on its way up, when that is all that happened.
+    /// Returns the task if this event is only a non-terminal status report from its agent.
     #[must_use]
     pub fn progress(&self) -> Option<&Task> {
         let Self::Put { old: Some(Object::Task(old)), new: Object::Task(new) } = self else {
             return None;
         };
-        // What managers change has another version.
+        // Changes by managers increase the version; status reports do not.
         let same = old.meta.version == new.meta.version;
         (same && new.node.is_some() && !new.state().is_terminal()).then_some(new)
     }
 
-    /// The task before and after, when it is about a task.
+    /// Returns the old and new task if this is a task event.
     #[must_use]
     pub fn task(&self) -> Option<(Option<&Task>, Option<&Task>)> {
         match self {
@@ -172,20 +174,20 @@ impl Event {
     }
 }
 
-/// Gathers changes and stamps their times.
+/// Collects changes and sets the timestamps of their objects.
 #[derive(Debug, Default)]
 pub struct Changes {
     list: Vec<Change>,
 }
 
-/// An object whose version and times can be set.
+/// An object with mutable store metadata.
 pub trait Stamped: Into<Object> {
-    /// Version and times.
+    /// Returns the object's version and timestamps.
     fn meta_mut(&mut self) -> &mut Meta;
 }
 
 impl Changes {
-    /// Makes an object that must not exist yet.
+    /// Creates an object that must not exist yet.
     pub fn create<T: Stamped>(&mut self, context: &Context<'_>, mut object: T) {
         let meta = object.meta_mut();
         meta.created_at = context.stamp();
@@ -193,7 +195,7 @@ impl Changes {
         self.list.push(Change::Put { expected: 0, object: object.into() });
     }
 
-    /// Replaces the version that `object.meta.version` names.
+    /// Updates an object, provided that it is still at `object.meta.version`.
     pub fn update<T: Stamped>(&mut self, context: &Context<'_>, mut object: T) {
         let meta = object.meta_mut();
         meta.updated_at = context.stamp();
@@ -201,7 +203,7 @@ impl Changes {
         self.list.push(Change::Put { expected, object: object.into() });
     }
 
-    /// The service of that name as the changes make it, to be changed further; none where they leave it.
+    /// Returns the pending write of the named service for further modification, if there is one.
     pub(crate) fn service_mut(&mut self, name: &str) -> Option<&mut Service> {
         self.list.iter_mut().find_map(|change| match change {
             Change::Put { object: Object::Service(service), .. } if service.spec.name == name => {
@@ -211,39 +213,39 @@ impl Changes {
         })
     }
 
-    /// Takes away the version that was read.
+    /// Deletes an object, provided that its version is unchanged.
     pub fn delete(&mut self, object: &Object) {
         self.list.push(Change::Delete { expected: object.meta().version, key: object.key() });
     }
 
-    /// Notes what was seen of a node.
+    /// Records an update to a node's observed state.
     pub fn observe(&mut self, node: NodeId, seen: Seen) {
         self.list.push(Change::Observe { node, seen });
     }
 
-    /// Has people read of something that is no object's.
+    /// Records an event in the history without changing any object.
     pub fn tell(&mut self, entry: HistoryEntry) {
         self.list.push(Change::Tell(Box::new(entry)));
     }
 
-    /// States what the changes rest on without changing it.
+    /// Adds a precondition that `object` is unchanged.
     pub fn expect(&mut self, object: &Object) {
         self.list.push(Change::Expect { version: object.meta().version, key: object.key() });
     }
 
-    /// Nothing to do.
+    /// Returns whether no changes were recorded.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
 
-    /// The changes in the order they were made.
+    /// Returns the changes in the order they were recorded.
     #[must_use]
     pub fn as_slice(&self) -> &[Change] {
         &self.list
     }
 
-    /// The changes in the order they were made.
+    /// Consumes `self` and returns the changes in the order they were recorded.
     #[must_use]
     pub fn into_vec(self) -> Vec<Change> {
         self.list

@@ -1,4 +1,4 @@
-//! Between the store's objects and the messages of `shoal.v1`.
+//! Conversions between store objects and `shoal.v1` messages.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -12,22 +12,22 @@ use super::object::{
     RevisionId, Service, Slot, Stack, Task, Vip,
 };
 
-/// A message that is not a whole object or change.
+/// Error returned when a message is not a valid object or change.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConvertError {
-    /// An id that is none.
+    /// An ID is malformed.
     #[error(transparent)]
     Id(#[from] IdError),
-    /// An address or a range that is none.
+    /// An address or subnet is malformed.
     #[error("{text:?} is not an address")]
     Address {
-        /// The text as given.
+        /// The invalid input.
         text: String,
     },
     /// A kind of object or change that this version does not know.
     #[error("unknown {what}; it was written by a newer version")]
     Unknown {
-        /// Object or change.
+        /// The unknown item: "object", "change" or "report".
         what: &'static str,
     },
 }
@@ -83,7 +83,7 @@ impl From<&Node> for v1::Node {
             description: Some(node.description.clone()),
             status: Some(node.status.clone()),
             raft_id: node.raft_id.map_or(0, NonZeroU64::get),
-            // The rest is the control API's to fill in.
+            // The control API fills in the remaining fields.
             ..Self::default()
         }
     }
@@ -190,7 +190,7 @@ impl TryFrom<v1::Revision> for Revision {
     }
 }
 
-/// As people are shown it.
+/// Converts a revision to its API representation.
 impl From<&Revision> for v1::ServiceRevision {
     fn from(revision: &Revision) -> Self {
         Self {

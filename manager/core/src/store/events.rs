@@ -1,8 +1,8 @@
-//! What has happened lately, and who has asked for it: a part of the state, the same on every manager and in
-//! every snapshot. Decides nothing.
+//! The cluster's event history, including the user behind each change. It is replicated and
+//! included in snapshots, but no decision depends on it.
 //!
-//! All of the last hour is there, and longer the last changes that people have asked for. Clusters with more
-//! to tell than [`MOST`] forget earlier: everything here is in the memory of each manager.
+//! Events are kept for one hour, and the latest user changes are kept longer. Each category is
+//! capped at [`MOST`] entries, because every manager holds the history in memory.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -22,40 +22,42 @@ use super::{ServiceMode, Store};
 use crate::dispatch::status_validation::cut;
 use crate::payload;
 
-/// What nobody has asked for is kept for so long.
+/// Retention period for events.
 const KEPT: Duration = Duration::from_secs(3600);
-/// So many entries that nobody has asked for, and as many changes that people have, at the most.
+/// Maximum number of entries in each category.
 const MOST: usize = 50_000;
-/// So many changes that people have asked for are kept however old they are.
+/// Number of user changes that are kept regardless of age.
 const LEAST: usize = 1000;
 
-/// The kind of what nodes tell.
+/// Event kind of the image events that nodes report.
 const IMAGE: &str = "image";
 
-/// Bytes of what is said of an entry by one name: tens of thousands are kept.
+/// Maximum length of an attribute value in bytes. Kept small because there can be tens of thousands
+/// of entries.
 const LONGEST: usize = 256;
 
-/// When changes were proposed, and by whom.
+/// The time and author of a proposal.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Origin {
-    /// By the proposer's clock.
+    /// Time of the proposal, by the proposer's clock.
     pub time: Timestamp,
-    /// None: the managers themselves, or a node's agent.
+    /// The requesting user, or `None` for changes by managers or agents.
     pub author: Option<Author>,
 }
 
-/// Entries by their numbers, which grow.
+/// History entries by category, each in order of increasing number.
 #[derive(Debug, Clone, Default)]
 pub(super) struct History {
     asked: Vector<Arc<HistoryEntry>>,
     others: Vector<Arc<HistoryEntry>>,
-    /// What nodes say of their images, of which one may say a lot: it takes the place of nothing else.
+    /// Image events from nodes. Stored separately so that a noisy node cannot evict other events.
     images: Vector<Arc<HistoryEntry>>,
     last: u64,
 }
 
 impl History {
-    /// An entry that has its number: one of a snapshot, in their order.
+    /// Appends an entry that is already numbered, such as one from a snapshot. Entries must arrive
+    /// in order.
     pub(super) fn push(&mut self, entry: HistoryEntry) {
         self.last = entry.number;
         let line = match &entry.author {
@@ -66,7 +68,7 @@ impl History {
         line.push_back(Arc::new(entry));
     }
 
-    /// Gives an entry the next number.
+    /// Numbers an entry and appends it.
     pub(super) fn add(&mut self, entry: HistoryEntry) {
         self.push(HistoryEntry { number: self.last + 1, ..entry });
     }
@@ -86,7 +88,7 @@ impl History {
         }
     }
 
-    /// All entries after that number, in order.
+    /// Returns all entries after `number`, in order.
     fn after(&self, number: u64) -> Vec<Arc<HistoryEntry>> {
         let mut entries = Vec::new();
         for line in [&self.asked, &self.others, &self.images] {
@@ -103,13 +105,13 @@ impl History {
 }
 
 impl Store {
-    /// What has happened lately after the entry of that number, in order; 0: all that is known.
+    /// Returns the retained events after entry number `after`, in order. 0 returns all events.
     #[must_use]
     pub fn history(&self, after: u64) -> Vec<Arc<HistoryEntry>> {
         self.history.after(after)
     }
 
-    /// Notes what a commit has done, for people to read.
+    /// Adds history entries for a commit's events and expires old entries.
     pub fn remember(&mut self, origin: &Origin, events: &[Event]) {
         for event in events {
             let Some(Told(entry)) = tell(self, event) else { continue };
@@ -123,8 +125,8 @@ impl Store {
     }
 }
 
-/// What people read of an image that is gone from a node, or has lost names: as Docker tells it, first each name, then
-/// the image itself.
+/// Builds the events for an image removed from a node. As in Docker, there is one `untag` event per
+/// tag, followed by `delete`.
 pub fn removed_image(
     node: &Node,
     image: &RemovedImage,
@@ -141,7 +143,7 @@ pub fn removed_image(
     untagged.chain(image.deleted.then(|| told("delete", "")))
 }
 
-/// An entry that is being written.
+/// Builder for a history entry.
 struct Told(HistoryEntry);
 
 impl Told {
@@ -155,7 +157,7 @@ impl Told {
         })
     }
 
-    /// Adds it when it says anything.
+    /// Adds an attribute unless its value is empty.
     fn with(mut self, name: &str, value: impl ToString) -> Self {
         let value = cut(&value.to_string(), LONGEST);
         if !value.is_empty() {
@@ -164,7 +166,7 @@ impl Told {
         self
     }
 
-    /// Adds what was and what is, as Docker calls them, when they differ.
+    /// Adds Docker-style `NAME.old` and `NAME.new` attributes if the values differ.
     fn change(self, name: &str, old: impl ToString, new: impl ToString) -> Self {
         let (old, new) = (old.to_string(), new.to_string());
         if old == new {
@@ -173,7 +175,7 @@ impl Told {
         self.with(&format!("{name}.old"), old).with(&format!("{name}.new"), new)
     }
 
-    /// None of what has changed is of interest.
+    /// Returns `None` if the entry has no attributes, meaning that nothing relevant changed.
     fn if_any(self) -> Option<Self> {
         (!self.0.attributes.is_empty()).then_some(self)
     }
@@ -198,7 +200,7 @@ fn tell(store: &Store, event: &Event) -> Option<Told> {
         Event::Deleted(object) => match object {
             Object::Node(old) => Some(Told::new("node", "remove", old.id, &old.spec.name)),
             Object::Network(old) => Some(network("remove", old)),
-            // An older version goes when nobody uses it any more.
+            // Garbage collection of an old version is not reported.
             Object::Payload(old) if payload::is_told(old.kind()) => store
                 .newest_payload(old.kind(), &old.spec.name)
                 .is_none()
@@ -241,7 +243,7 @@ fn task_changed(store: &Store, old: &Task, new: &Task) -> Option<Told> {
     let (before, now) = (old.state(), new.state());
     if now.is_terminal() && !before.is_terminal() {
         let told = task(store, "die", new).with("state", now);
-        // Docker's names for both.
+        // The attribute names match Docker's.
         let code = new.status.exit_code.map(|code| code.to_string()).unwrap_or_default();
         let reason = match new.status.error.as_str() {
             "" => &new.stop_reason,
@@ -254,7 +256,7 @@ fn task_changed(store: &Store, old: &Task, new: &Task) -> Option<Told> {
     }
     let health = new.status.health();
     let is_told = now == TaskState::Running && health != old.status.health();
-    // As Docker writes it.
+    // The action format matches Docker's.
     is_told.then(|| task(store, &format!("health_status: {health}"), new))
 }
 
@@ -319,7 +321,7 @@ fn stack(old: Option<&Stack>, new: &Stack) -> Option<Told> {
     }
 }
 
-/// Which parts are others now; what they are is for no eyes.
+/// Reports which parts of the cluster state changed, without their values, which may be secret.
 fn cluster(old: &ClusterState, new: &ClusterState) -> Option<Told> {
     let root = |state: &ClusterState| state.root.as_ref().map(|root| root.cert_pem.clone());
     let parts = [

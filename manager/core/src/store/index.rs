@@ -1,4 +1,5 @@
-//! Which tasks are of a service or on a node, and which wait for something. Derived from the tasks alone.
+//! Task indexes: by service, by node, and awaiting allocation or scheduling. Derived entirely from
+//! the tasks.
 
 use imbl::{OrdMap, OrdSet};
 use shoal_proto::v1::TaskState;

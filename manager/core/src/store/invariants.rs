@@ -1,6 +1,6 @@
-//! What must hold between objects, whoever has decided a change and on whatever view: what one claims no
-//! other has, and what it refers to is there. It is looked at when all changes of a set are done, so that
-//! one object can take over what another gives up, and refer to what is made with it.
+//! Cross-object invariants, enforced for every writer: claims are exclusive and referenced objects
+//! exist. They are checked after a whole change set is applied, so one set can transfer a claim or
+//! reference an object that it creates.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,8 @@ use super::kind::{Key, Object};
 use super::{Store, reference, unique_keys};
 
 impl Store {
-    /// What refers to the object of that key; of a network also what has an address of it.
+    /// Returns the objects that reference `key`. For a network, this includes the holders of its
+    /// addresses.
     pub fn users(&self, key: Key) -> impl Iterator<Item = Key> {
         let (tasks, network) = match key {
             Key::Service(id) => (self.indexes.tasks_by_service.get(&id), None),
@@ -19,19 +20,20 @@ impl Store {
         };
         let tasks = tasks.into_iter().flatten().map(|id| Key::Task(*id));
         let on_it = network.into_iter().flat_map(|id| self.claims.on_network(id));
-        // Its gateway's address is its own.
+        // The network itself holds the gateway address.
         let on_it = on_it.filter(move |holder| *holder != key);
         self.used_by.get(key).chain(tasks).chain(on_it)
     }
 
-    /// Notes what an object of a snapshot claims and refers to.
+    /// Indexes the claims and references of an object restored from a snapshot.
     pub(super) fn note(&mut self, object: &Object) {
         let key = object.key();
         unique_keys::of(object).into_iter().for_each(|claim| self.claims.insert(claim, key));
         reference::of(object).into_iter().for_each(|used| self.used_by.insert(used, key));
     }
 
-    /// Whether all holds after those events; `before` is the store without them.
+    /// Updates the claim and reference indexes for `events` and checks the invariants. `before` is
+    /// the store before the events.
     pub(super) fn keep_rules(&mut self, before: &Self, events: &[Event]) -> Result<(), Conflict> {
         let changed = events.iter().filter(|event| event.progress().is_none());
         let changed: BTreeSet<Key> = changed.map(Event::key).collect();

@@ -1,6 +1,6 @@
-//! The kinds of objects that there are. A new one is a line of the table at the end, a type in
-//! [`super::object`] and its form on the wire in [`super::convert`] and `store.proto`; keys, tables,
-//! versions and what the log holds follow from the table.
+//! The kinds of store objects. To add a kind, add a line to the table at the end of this file, a
+//! type in [`super::object`], and its wire format in [`super::convert`] and `store.proto`. Keys,
+//! tables, versioning and log encoding are generated from the table.
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,7 +16,7 @@ use super::object::{
     Cluster, Container, Meta, Network, Node, Payload, Revision, RevisionId, Service, Stack, Task,
 };
 
-/// The id of what there is one of.
+/// The ID of a singleton object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Only;
 
@@ -34,7 +34,8 @@ impl FromStr for Only {
     }
 }
 
-/// Each kind with its id, where that is found in an object, its table, and how people are told of one.
+/// Generates the per-kind code from each kind's ID type, ID expression, table name and display
+/// prefix.
 macro_rules! kinds {
     ($($(#[$doc:meta])* $kind:ident($one:ident: $id:ty = $found:expr) $table:ident $words:literal;)*) => {
         /// An object of any kind.
@@ -61,7 +62,7 @@ macro_rules! kinds {
         }
 
         impl Object {
-            /// Kind and id.
+            /// Returns the object's kind and ID.
             #[must_use]
             pub fn key(&self) -> Key {
                 match self {
@@ -69,7 +70,7 @@ macro_rules! kinds {
                 }
             }
 
-            /// Version and times.
+            /// Returns the object's version and timestamps.
             #[must_use]
             pub fn meta(&self) -> &Meta {
                 match self {
@@ -125,7 +126,7 @@ macro_rules! kinds {
                 }
             }
 
-            /// In the order of the table below.
+            /// Returns all objects in the order of the kinds table below.
             pub(super) fn all(&self) -> impl Iterator<Item = Object> + '_ {
                 let none = std::iter::empty();
                 none$(.chain(self.$table.values().cloned().map(Object::$kind)))*
@@ -173,7 +174,7 @@ macro_rules! kinds {
     };
 }
 
-// Each comes after what it points at.
+// Each kind must come after the kinds that it references.
 kinds! {
     /// The cluster.
     Cluster(_one: Only = Only) cluster "the cluster";
@@ -187,10 +188,10 @@ kinds! {
     Payload(one: PayloadId = one.id) payloads "payload ";
     /// A service.
     Service(one: ServiceId = one.id) services "service ";
-    /// What a service was asked to be.
+    /// A revision of a service's spec.
     Revision(one: RevisionId = one.id) revisions "revision ";
     /// A task.
     Task(one: TaskId = one.id) tasks "task ";
-    /// A single container.
+    /// A standalone container.
     Container(one: ContainerId = one.id) containers "container ";
 }

@@ -1,5 +1,5 @@
-//! The objects of the store, with ids and states parsed: the messages of `shoal.v1` are their
-//! form on the wire and on disk ([`super::convert`]).
+//! Store objects with parsed IDs and states. The `shoal.v1` messages are their wire and disk format
+//! ([`super::convert`]).
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -21,13 +21,13 @@ use shoal_proto::{
     ContainerId, IdError, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId, Timestamp,
 };
 
-/// Kept for every object.
+/// Metadata common to all objects.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Meta {
     /// Raft index of the last change by a manager; 0 before the first commit.
     pub version: u64,
-    /// Raft index of the first commit: what orders objects by age, since the clocks of managers differ, and are
-    /// set; 0 before it.
+    /// Raft index of the first commit, or 0 before it. Used to order objects by age, because
+    /// managers' clocks are unreliable.
     pub created_version: u64,
     /// Time of the first commit, by the proposer's clock.
     pub created_at: Timestamp,
@@ -38,24 +38,24 @@ pub struct Meta {
 /// A host with an agent.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Node {
-    /// Its id, also in its certificate.
+    /// The node ID, which also appears in its certificate.
     pub id: NodeId,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
-    /// What an operator decides.
+    /// Settings controlled by operators.
     pub spec: NodeSpec,
-    /// What its agent says of the host.
+    /// Host information reported by the agent.
     pub description: NodeDescription,
-    /// Whether it can be reached.
+    /// Observed status, including reachability.
     pub status: NodeStatus,
-    /// Its number among the managers; none for a worker. One that is made a worker keeps it until
-    /// the others have let it go.
+    /// Raft member ID, or `None` for a worker. A demoted node keeps it until it has been removed
+    /// from the Raft group.
     pub raft_id: Option<NonZeroU64>,
 }
 
 impl Node {
-    /// What stands for it in a command that somebody is told to run. A node says its name itself: where a shell would make
-    /// something else of that, it is its id.
+    /// Returns a shell-safe reference to the node for suggested commands. Nodes choose their own
+    /// names, so a name with special characters is replaced by the ID.
     #[must_use]
     pub fn in_a_command(&self) -> String {
         let name = &self.spec.name;
@@ -69,8 +69,8 @@ impl Node {
         self.status.unschedulable_reason.as_ref().map(|reason| reason.condition())
     }
 
-    /// What it is now: one that is made a worker is a manager until the others have let it go, or
-    /// they could not agree on that without it.
+    /// Returns the node's effective role. A demoted node remains a manager until it has left the
+    /// Raft group, because its vote may be needed for that change.
     #[must_use]
     pub fn present_role(&self) -> NodeRole {
         match self.raft_id {
@@ -80,41 +80,41 @@ impl Node {
     }
 }
 
-/// A virtual address of a service.
+/// A virtual IP of a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Vip {
-    /// The network it is an address of.
+    /// The network that the address belongs to.
     pub network: NetworkId,
     /// The address.
     pub address: IpAddr,
 }
 
-/// A wanted number of equal tasks.
+/// A service: a desired set of identical tasks.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Service {
-    /// Its id.
+    /// The service ID.
     pub id: ServiceId,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
-    /// What people asked for.
+    /// The user-supplied spec.
     pub spec: Arc<ServiceSpec>,
-    /// The stack it belongs to.
+    /// The owning stack, if any.
     pub stack: Option<StackId>,
-    /// Its name inside the stack, else its name.
+    /// The service name without the stack prefix.
     pub short_name: Arc<str>,
-    /// Counts the changes that need new tasks.
+    /// Version of the task spec. Changes whenever tasks must be replaced.
     pub spec_version: u64,
-    /// One address a network, once allocated.
+    /// One virtual IP per network, once allocated.
     pub vips: Vec<Vip>,
     /// The spec's ports with published ports filled in, once allocated.
     pub ports: Vec<PortSpec>,
-    /// Its tasks are to stop, then it goes.
+    /// Whether the service is being removed. It is deleted after its tasks have stopped.
     pub removing: bool,
-    /// The highest `spec_version` ever.
+    /// The highest `spec_version` assigned so far.
     pub last_spec_version: u64,
-    /// Where its last update is.
+    /// Status of the most recent update.
     pub update: UpdateStatus,
-    /// A job's: where its last run is.
+    /// Status of the most recent run, for jobs.
     pub job: JobStatus,
     /// Its login at its image's registry, where it has one of its own. See [`crate::image::registry_auth`].
     pub login: Option<PayloadId>,
@@ -126,26 +126,26 @@ pub(crate) fn container_name(spec: &ServiceSpec) -> Option<&String> {
     Some(&container.name).filter(|name| !name.is_empty())
 }
 
-/// How many tasks a service has, and whether they end.
+/// How many tasks a service runs, and whether they run to completion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ServiceMode {
-    /// So many.
+    /// A fixed number of long-running tasks.
     Replicated(u64),
-    /// One on each node that fits.
+    /// One long-running task on each eligible node.
     Global,
-    /// So many that end well.
+    /// A job that runs until a given number of tasks have succeeded.
     ReplicatedJob {
-        /// At the same time.
+        /// Maximum number of concurrent tasks.
         concurrent: u64,
-        /// In all.
+        /// Number of tasks that must succeed.
         completions: u64,
     },
-    /// One that ends well on each node that fits.
+    /// A job that must succeed once on each eligible node.
     GlobalJob,
 }
 
 impl Service {
-    /// The mode; replicated with one replica when the spec has none.
+    /// Returns the service's mode. Defaults to one replica.
     #[must_use]
     pub fn mode(&self) -> ServiceMode {
         match self.spec.mode.as_ref().and_then(|mode| mode.mode.as_ref()) {
@@ -163,38 +163,39 @@ impl Service {
         }
     }
 
-    /// What people call its container besides `NAME.SLOT`.
+    /// Returns the custom container name, which applies in addition to `NAME.SLOT`.
     #[must_use]
     pub fn container_name(&self) -> Option<&String> {
         container_name(&self.spec)
     }
 
-    /// Its tasks end by themselves.
+    /// Returns whether the service is a job.
     #[must_use]
     pub fn is_job(&self) -> bool {
         matches!(self.mode(), ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob)
     }
 
-    /// No update is under way or was paused.
+    /// Returns whether no update or rollback is in progress or paused.
     #[must_use]
     pub fn is_updated(&self) -> bool {
         use UpdateState::{Completed, None, RolledBack};
         matches!(self.update.state(), None | Completed | RolledBack)
     }
 
-    /// One task on each node.
+    /// Returns whether the service runs one task per node.
     #[must_use]
     pub fn is_global(&self) -> bool {
         matches!(self.mode(), ServiceMode::Global | ServiceMode::GlobalJob)
     }
 
-    /// What it becomes when it is to go: its ports are for others at once.
+    /// Returns the service marked for removal. Its published ports are released immediately.
     #[must_use]
     pub fn leaving(&self) -> Self {
         Self { removing: true, ports: Vec::new(), ..self.clone() }
     }
 
-    /// The number that was given to the port of the spec with that index, which has none of its own.
+    /// Returns the number allocated to the dynamic port at `index` in the spec, if the allocation
+    /// still matches the spec.
     #[must_use]
     pub fn given_port(&self, index: usize) -> Option<u32> {
         let (wanted, given) = self.spec.ports.get(index).zip(self.ports.get(index))?;
@@ -205,7 +206,7 @@ impl Service {
         is_its.then_some(given.published_port)
     }
 
-    /// What it has of the cluster's ports, each with its number.
+    /// Returns the published ports that the service claims, with their numbers resolved.
     pub fn published(&self) -> impl Iterator<Item = PortSpec> {
         let ports = self.spec.ports.iter().enumerate().filter(|_| !self.removing);
         ports.filter_map(|(index, port)| {
@@ -223,19 +224,19 @@ impl Service {
         })
     }
 
-    /// What its tasks are made from.
+    /// Returns the spec for the service's tasks.
     #[must_use]
     pub fn task_spec(&self) -> Arc<TaskSpec> {
         Arc::new(self.spec.task.clone().unwrap_or_default())
     }
 }
 
-/// Names a revision.
+/// ID of a service revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RevisionId {
-    /// Whose it is.
+    /// The owning service.
     pub service: ServiceId,
-    /// Counts the revisions of the service, from 1.
+    /// Revision number within the service, starting at 1.
     pub number: u64,
 }
 
@@ -255,25 +256,25 @@ impl FromStr for RevisionId {
     }
 }
 
-/// What a service was asked to be. It goes with its service; while it is there, so is what its tasks
-/// would need.
+/// A recorded version of a service's spec. It is deleted with its service, and keeps the objects
+/// that it references alive.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Revision {
-    /// Its id.
+    /// The revision ID.
     pub id: RevisionId,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
-    /// The spec; how many replicas it has is not part of it.
+    /// The spec. Its replica count is ignored.
     pub spec: Arc<ServiceSpec>,
-    /// Of the tasks that are made of it.
+    /// Spec version of the tasks created from this revision.
     pub spec_version: u64,
-    /// How it has come about, in words.
+    /// Human-readable cause of the revision.
     pub origin: String,
-    /// When another took its place, its tasks had failed and none worked.
+    /// Whether the revision had failed tasks and no working tasks when it was superseded.
     pub failed: bool,
 }
 
-/// A place of a service that one task at a time fills; from 1.
+/// A replica position in a service, filled by one task at a time. Numbered from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Slot(pub u64);
 
@@ -283,77 +284,79 @@ impl fmt::Display for Slot {
     }
 }
 
-/// An address that a task or a single container holds on a network.
+/// An address that a task or standalone container holds on a network.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Attachment {
     /// The network.
     pub network: NetworkId,
     /// The address, with the network's prefix length.
     pub address: IpNet,
-    /// Further names on that network: of the task's service, or of the container.
+    /// Additional DNS names of the service or container on this network.
     pub aliases: Vec<String>,
 }
 
 /// One attempt to run one container. It never moves and never restarts.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Task {
-    /// Its id.
+    /// The task ID.
     pub id: TaskId,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
-    /// The service it works for.
+    /// The owning service.
     pub service: ServiceId,
-    /// That service's full name.
+    /// The full name of the owning service.
     pub service_name: Arc<str>,
-    /// The place it fills.
+    /// The slot that the task fills.
     pub slot: Slot,
-    /// Where it runs, once scheduled.
+    /// The assigned node, once scheduled.
     pub node: Option<NodeId>,
-    /// What it runs.
+    /// The task spec.
     pub spec: Arc<TaskSpec>,
-    /// The service's `spec_version` it was made from.
+    /// The service's `spec_version` when the task was created.
     pub spec_version: u64,
-    /// What the managers want of it.
+    /// The desired state, set by the managers.
     pub desired: TaskState,
-    /// What its agent saw of it; before it has a node, what the managers know.
+    /// The observed status. Set by the managers until the task is scheduled, then by its agent.
     pub status: TaskStatus,
-    /// Its addresses, once allocated.
+    /// Network attachments, once allocated.
     pub networks: Vec<Attachment>,
-    /// The service's ports at the time it was allocated.
+    /// The service's ports at the time the task was allocated.
     pub ports: Vec<PortSpec>,
-    /// Gets no node before this time.
+    /// Earliest time at which the task may be scheduled.
     pub not_before: Option<Timestamp>,
-    /// Failures in a row in its slot before it.
+    /// Number of consecutive failures in the slot before this task.
     pub failures: u32,
-    /// Why a ready task is held back.
+    /// Reason why a ready task has not been started.
     pub waiting_for: String,
-    /// What it holds of its node's generic resources, once scheduled.
+    /// Generic resources assigned by the scheduler.
     pub generic_resources: Vec<GenericResource>,
-    /// Why the managers want it to end.
+    /// Reason why the managers are stopping the task.
     pub stop_reason: String,
     /// Whether the scheduler stopped the task to free resources for a task of higher priority.
     pub preempted: bool,
     /// Warning for the operator if the task was placed away from its slot's volumes.
     pub volume_warning: String,
-    /// The only node that it may go to.
+    /// The node that the task is pinned to, if any.
     pub only_node: Option<NodeId>,
-    /// A job's: which run it is of.
+    /// The job run that the task belongs to.
     pub job_iteration: u64,
-    /// It is to be replaced by one elsewhere.
+    /// Whether the task is to be replaced by a task on another node.
     pub moving: bool,
-    /// The attempts in its slot whose files it may go on with, the most wanted first, then those that are not known to
-    /// have had a container.
+    /// Earlier tasks in the slot whose storage may be reused, in order of preference, followed by
+    /// those not known to have had a container.
     pub predecessors: Vec<Predecessor>,
-    /// Its slot has gone on with other files: nobody goes on from it.
+    /// Whether the slot has moved on to other storage, so that this task's storage will not be
+    /// reused.
     pub spent: bool,
-    /// A global service's: it was stopped since its node, which keeps its files, is drained or does not fit.
+    /// Whether this task of a global service was stopped because its node is drained or ineligible.
+    /// The node keeps its storage.
     pub dormant: bool,
-    /// Tasks whose namespaces or volumes it shares, once scheduled.
+    /// Tasks whose namespaces or volumes this task shares, once scheduled.
     pub companions: Vec<Companion>,
 }
 
 impl Stack {
-    /// Whether it is to have that network of its own.
+    /// Returns whether the stack is active and declares `network` as non-external.
     #[must_use]
     pub fn declares(&self, network: &Network) -> bool {
         !self.removing
@@ -364,63 +367,64 @@ impl Stack {
     }
 }
 
-/// A task that another one shares namespaces or volumes with.
+/// A co-located task whose namespaces or volumes another task shares.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Companion {
-    /// The full name of its service.
+    /// The full name of the task's service.
     pub service: String,
-    /// Its id.
+    /// The task ID.
     pub task: TaskId,
-    /// Its slot, whose next task has its volumes.
+    /// The task's slot. The next task in this slot inherits its volumes.
     pub slot: Slot,
 }
 
-/// An earlier attempt in a task's slot.
+/// An earlier task in the same slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Predecessor {
-    /// Its id.
+    /// The task ID.
     pub task: TaskId,
-    /// Both are of one spec.
+    /// Whether both tasks have the same spec version.
     pub same_spec: bool,
-    /// The task starts first, beside this one. If this ends by itself meanwhile, its files are for another of its own spec.
+    /// Whether the successor starts while this task still runs. If this task exits in the meantime,
+    /// its storage is kept for a task with the same spec.
     pub beside: bool,
 }
 
 impl Task {
-    /// Observed state.
+    /// Returns the observed state.
     #[must_use]
     pub fn state(&self) -> TaskState {
         self.status.state()
     }
 
-    /// It has files, or had them.
+    /// Returns whether a container, and therefore storage, was ever created for the task.
     #[must_use]
     pub fn had_container(&self) -> bool {
         !self.status.container_id.is_empty()
     }
 
-    /// Wanted to run, and not over yet.
+    /// Returns whether the task is neither terminated nor marked for shutdown.
     #[must_use]
     pub fn is_live(&self) -> bool {
         self.desired <= TaskState::Running && !self.state().is_terminal()
     }
 
-    /// What tasks sort by in the order in which they were made.
+    /// Returns a key that sorts tasks by creation order.
     #[must_use]
     pub fn order(&self) -> (u64, TaskId) {
         (self.meta.created_version, self.id)
     }
 
-    /// Held back: it gets no node yet. A task of a clock that is ahead of this one is not: how long it has been
-    /// held is not known, and no pause is to be longer than asked for.
+    /// Returns the end of the task's restart delay if it is in the future. The delay is ignored if
+    /// the task was created by a clock that is ahead, so that skew never extends it.
     #[must_use]
     pub fn held_until(&self, now: SystemTime) -> Option<SystemTime> {
         let is_dated = system_time(&self.meta.created_at) <= now;
         self.not_before.as_ref().map(system_time).filter(|at| is_dated && *at > now)
     }
 
-    /// Why it does not run yet, or what it does. What is wrong comes first: the next task of a slot always waits for the
-    /// one before.
+    /// Returns the most relevant status text: the error, the waiting reason or the status message.
+    /// The error comes first because a replacement task always has a waiting reason.
     #[must_use]
     pub fn says(&self) -> &str {
         // The previous task is only stopped after the pull, so the pull is the real delay.
@@ -431,7 +435,8 @@ impl Task {
         words.into_iter().find(|words| !words.is_empty()).map_or("", String::as_str)
     }
 
-    /// Holds addresses and resources: on the way up, running, or not yet gone.
+    /// Returns whether the task still holds its addresses and resources, which it does until it
+    /// terminates.
     #[must_use]
     pub fn holds_resources(&self) -> bool {
         !self.state().is_terminal()
@@ -441,24 +446,24 @@ impl Task {
 /// A network that tasks are attached to.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Network {
-    /// Its id.
+    /// The network ID.
     pub id: NetworkId,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
-    /// What people asked for.
+    /// The user-supplied spec.
     pub spec: Arc<shoal_proto::v1::NetworkSpec>,
-    /// The stack it belongs to.
+    /// The owning stack, if any.
     pub stack: Option<StackId>,
-    /// Its addresses, once allocated.
+    /// The IPv4 subnet, once allocated.
     pub subnet: Option<IpNet>,
-    /// The nodes' address on it, once allocated.
+    /// The gateway address, once allocated.
     pub gateway: Option<IpAddr>,
-    /// Where each of its addresses has a second one, once allocated; none: it has no IPv6.
+    /// The IPv6 subnet, once allocated. `None` if the network has no IPv6.
     pub subnet6: Option<Ipv6Net>,
 }
 
 impl Network {
-    /// One without addresses yet.
+    /// Creates a network without allocated subnets.
     pub(crate) fn new(
         id: NetworkId,
         spec: shoal_proto::v1::NetworkSpec,
@@ -469,8 +474,8 @@ impl Network {
         Self { id, meta, spec, stack, subnet: None, gateway: None, subnet6: None }
     }
 
-    /// The IPv6 address that goes with one of its addresses, where it has IPv6. Who holds the one
-    /// holds the other.
+    /// Returns the IPv6 address paired with an IPv4 address, if the network has IPv6. Both
+    /// addresses have the same holder.
     #[must_use]
     pub fn second(&self, address: IpAddr) -> Option<Ipv6Addr> {
         match (self.subnet?, address) {
@@ -481,7 +486,7 @@ impl Network {
         }
     }
 
-    /// The IPv4 address that an IPv6 one goes with.
+    /// Returns the IPv4 address paired with an IPv6 address.
     #[must_use]
     pub fn first(&self, second: Ipv6Addr) -> Option<Ipv4Addr> {
         match self.subnet? {
@@ -490,7 +495,7 @@ impl Network {
         }
     }
 
-    /// The IPv4 addresses whose IPv6 one is another than that at the same place.
+    /// Returns the IPv4 addresses whose IPv6 mapping is affected by explicit pairs.
     pub fn paired(&self) -> Vec<IpAddr> {
         let (Some(IpNet::V4(subnet)), Some(subnet6)) = (self.subnet, self.subnet6) else {
             return Vec::new();
@@ -498,82 +503,83 @@ impl Network {
         self.pairs().moved(subnet, subnet6).into_iter().map(IpAddr::V4).collect()
     }
 
-    /// They were checked before it was made.
+    /// Returns the explicit address pairs, which were validated on creation.
     fn pairs(&self) -> Pairs {
         Pairs::of(&self.spec).unwrap_or_default()
     }
 }
 
-/// Services and networks that are deployed as one.
+/// A group of services and networks that are deployed together.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Stack {
-    /// Its id.
+    /// The stack ID.
     pub id: StackId,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
-    /// As last deployed.
+    /// The most recently deployed spec.
     pub spec: Arc<StackSpec>,
-    /// Counts the deploys, from 1.
+    /// Deployment number, starting at 1.
     pub revision: u64,
-    /// Its services are to go, then it goes.
+    /// Whether the stack is being removed. It is deleted after its services.
     pub removing: bool,
 }
 
-/// One version of a secret or config. Its data never change.
+/// One immutable version of a secret, config, project file tree, credential, or cluster registry
+/// user, manifest or tag.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Payload {
-    /// Its id.
+    /// The ID of this version.
     pub id: PayloadId,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
     /// Kind, name and labels.
     pub spec: Arc<PayloadSpec>,
-    /// Counts the versions under its name, from 1.
+    /// Version number among payloads with this name, starting at 1.
     pub number: u64,
-    /// What is given to tasks.
+    /// The payload contents.
     pub data: Arc<[u8]>,
-    /// The stack it belongs to.
+    /// The owning stack, if any.
     pub stack: Option<StackId>,
 }
 
 impl Payload {
-    /// Secret or config.
+    /// Returns the payload kind.
     #[must_use]
     pub fn kind(&self) -> PayloadKind {
         self.spec.kind()
     }
 }
 
-/// A single container of a node, as far as the cluster has to know it.
+/// The cluster's record of a standalone container.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Container {
-    /// Its id.
+    /// The container ID.
     pub id: ContainerId,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
-    /// Where it is. It never moves.
+    /// The node that hosts the container. Never changes.
     pub node: NodeId,
-    /// What it is called on all of its networks; the first is its name.
+    /// DNS names on all networks. The first is the container name.
     pub names: Vec<String>,
-    /// Its places on networks of the cluster.
+    /// Attachments to cluster networks.
     pub networks: Vec<Attachment>,
-    /// Its names are resolved while it does.
+    /// Whether the container is running. Its DNS names only resolve while it runs.
     pub running: bool,
 }
 
 impl Container {
-    /// For people.
+    /// Returns the container's name, or its ID if it has no name.
     #[must_use]
     pub fn name(&self) -> String {
         self.names.first().cloned().unwrap_or_else(|| self.id.to_string())
     }
 }
 
-/// What is said of the cluster as a whole; there is one.
+/// The singleton object with cluster-wide state.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Cluster {
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
-    /// Its id, root, secrets and settings.
+    /// The cluster ID, root CA, secrets and settings.
     pub state: ClusterState,
 }

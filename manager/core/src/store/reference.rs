@@ -1,11 +1,11 @@
-//! What objects refer to, and what refers to them. Whatever is referred to is there.
+//! References between objects and their reverse index. A referenced object always exists.
 
 use imbl::{OrdMap, OrdSet};
 use shoal_proto::v1::{ServiceSpec, TaskSpec};
 
 use super::kind::{Key, Object};
 
-/// Everything that must be there while the object is.
+/// Returns the keys of all objects that `object` references.
 pub(super) fn of(object: &Object) -> Vec<Key> {
     match object {
         Object::Cluster(_) | Object::Node(_) | Object::Stack(_) => Vec::new(),
@@ -27,7 +27,7 @@ pub(super) fn of(object: &Object) -> Vec<Key> {
         }
         Object::Task(task) => {
             let own = [Some(Key::Service(task.service)), task.node.map(Key::Node)];
-            // What is over is only looked at.
+            // A terminated task no longer references its networks and payloads.
             let held = task.holds_resources().then_some(task);
             let networks = held.into_iter().flat_map(|task| &task.networks);
             let networks = networks.map(|held| Key::Network(held.network));
@@ -41,7 +41,7 @@ pub(super) fn of(object: &Object) -> Vec<Key> {
     }
 }
 
-/// The networks, secrets and configs of a service's tasks.
+/// Returns the networks and payloads that a service spec references.
 fn spec(spec: &ServiceSpec) -> impl Iterator<Item = Key> {
     let task = spec.task.iter();
     task.flat_map(|task| {
@@ -55,8 +55,8 @@ fn payloads(spec: &TaskSpec) -> impl Iterator<Item = Key> {
     used.filter_map(|used| used.payload_id.parse().ok()).map(Key::Payload)
 }
 
-/// What refers to each object. A task's service and node know it by an index of theirs, and its networks
-/// by its addresses: tasks are too many to be noted three times.
+/// Reverse reference index. To save memory, it omits references from tasks to services, nodes and
+/// networks, which the task indexes and address claims already cover.
 #[derive(Debug, Clone, Default)]
 pub(super) struct UsedBy(OrdMap<Key, OrdSet<Key>>);
 

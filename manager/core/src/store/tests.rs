@@ -1,4 +1,4 @@
-//! What the store must hold, whatever is asked of it.
+//! Tests for the store's invariants.
 
 mod concurrent_writes;
 
@@ -16,7 +16,7 @@ use crate::testing::{
     stack, task, task_spec_of,
 };
 
-/// What the store answers to changes that it must refuse without having done any of them.
+/// Asserts that the store rejects `changes` without applying any, and returns the conflict.
 #[track_caller]
 fn refused(cluster: &mut Cluster, changes: Vec<Change>) -> Conflict {
     let before: Vec<Object> = cluster.store.objects().collect();
@@ -24,7 +24,7 @@ fn refused(cluster: &mut Cluster, changes: Vec<Change>) -> Conflict {
         |store: &Store| format!("{:?} {:?} {:?}", store.indexes, store.claims, store.used_by);
     let known = derived(&cluster.store);
     let index = cluster.store.version() + 1;
-    let conflict = cluster.store.apply(index, changes).expect_err("a rule is broken");
+    let conflict = cluster.store.apply(index, changes).expect_err("the changes violate an invariant");
     assert_eq!(cluster.store.objects().collect::<Vec<_>>(), before);
     assert_eq!(derived(&cluster.store), known);
     conflict
@@ -41,7 +41,7 @@ fn holding(number: u128, address: &str) -> super::Task {
 }
 
 #[test]
-fn a_stale_change_is_refused_with_all_of_its_batch() {
+fn stale_change_rejects_whole_set() {
     let mut cluster = Cluster::default();
     cluster.put(node(1));
     // Version 2, by another writer.
@@ -63,7 +63,7 @@ fn a_stale_change_is_refused_with_all_of_its_batch() {
 }
 
 #[test]
-fn a_name_has_one_holder_until_that_goes() {
+fn name_is_exclusive_until_holder_is_deleted() {
     let named = |number| {
         let mut node = node(number);
         node.spec.name = "a".to_owned();
@@ -83,7 +83,7 @@ fn a_name_has_one_holder_until_that_goes() {
         let conflict = refused(&mut cluster, vec![put.clone()]);
         let claim = Claim::Name { kind, name: "a".to_owned() }.into();
         assert_eq!(conflict, Conflict::Taken { claim, holder: first.key(), by });
-        // A holder that changes does not stand in its own way.
+        // Updating the holder does not conflict with its own claim.
         cluster.put(first.clone());
         cluster.delete(first.key());
         cluster.apply(vec![put]);
@@ -91,7 +91,7 @@ fn a_name_has_one_holder_until_that_goes() {
 }
 
 #[test]
-fn a_new_name_frees_the_old_one() {
+fn rename_frees_old_name() {
     let mut cluster = Cluster::default();
     cluster.put(service(1, "old", 1));
     cluster.put(service(1, "new", 1));
@@ -102,7 +102,7 @@ fn a_new_name_frees_the_old_one() {
 }
 
 #[test]
-fn an_address_has_one_holder_until_that_is_over() {
+fn address_is_exclusive_until_holder_terminates() {
     let mut cluster = Cluster::default();
     let mut net = network(1, "net", "10.9.0.0/24");
     net.gateway = Some(ip("10.9.0.1"));
@@ -127,13 +127,13 @@ fn an_address_has_one_holder_until_that_is_over() {
     cluster.report(TaskId::from_bits(3), TaskState::Failed);
     assert_eq!(cluster.store.address_holder(net.id, ip("10.9.0.3")), None);
     cluster.put(holding(4, "10.9.0.3/24"));
-    // The old holder is only history: when it goes the address stays with the new one.
+    // Deleting the terminated task must not release the new holder's address.
     cluster.delete(Key::Task(TaskId::from_bits(3)));
     let holder = cluster.store.address_holder(net.id, ip("10.9.0.3"));
     assert_eq!(holder, Some(Key::Task(TaskId::from_bits(4))));
 }
 
-/// Two objects that can't be beside each other, and the first of them in a form that can.
+/// Returns two conflicting objects, and a variant of the first that does not conflict.
 fn rivals() -> [(Object, Object, Object); 4] {
     let subnet = |number, range: &str| -> Object {
         let mut one = network(number, &format!("net-{number}"), "");
@@ -161,7 +161,7 @@ fn rivals() -> [(Object, Object, Object); 4] {
 }
 
 #[test]
-fn what_one_has_another_gets_when_the_same_set_gives_it_up() {
+fn claim_can_be_transferred_within_change_set() {
     for (first, second, moved) in rivals() {
         let mut cluster = Cluster::default();
         cluster.put(first.clone());
@@ -177,7 +177,7 @@ fn what_one_has_another_gets_when_the_same_set_gives_it_up() {
 }
 
 #[test]
-fn services_on_one_port_in_host_mode_and_one_that_leaves_stand_in_nobodys_way() {
+fn host_mode_ports_and_removed_services_do_not_conflict() {
     let mut cluster = Cluster::default();
     for number in 1..=2 {
         let mut web = service(number, &format!("web-{number}"), 1);
@@ -195,7 +195,7 @@ fn services_on_one_port_in_host_mode_and_one_that_leaves_stand_in_nobodys_way() 
 }
 
 #[test]
-fn what_is_referred_to_is_there_and_stays() {
+fn enforces_referential_integrity() {
     let net = network(1, "net", "");
     let mut web = service(1, "web", 1);
     task_spec_of(&mut web).networks = vec![attached(&net)];
@@ -206,7 +206,7 @@ fn what_is_referred_to_is_there_and_stays() {
     let put = |object: &Object| Change::Put { expected: 0, object: object.clone() };
     let missing = Conflict::Missing { key: net.key(), by: web.key() };
     assert_eq!(refused(&mut cluster, vec![put(&web)]), missing);
-    // In any order, as long as it is one set.
+    // The order within one change set does not matter.
     cluster.apply(vec![put(&one), put(&web), put(&net), put(&host)]);
     for (used, by) in [(&net, &web), (&web, &one), (&host, &one)] {
         let delete = Change::Delete { expected: cluster.version_of(used.key()), key: used.key() };
@@ -220,7 +220,7 @@ fn what_is_referred_to_is_there_and_stays() {
 }
 
 #[test]
-fn reports_only_raise_a_task_and_end_it_once() {
+fn task_state_is_monotonic_and_terminal_state_is_final() {
     use TaskState::{Assigned, Complete, Failed, Orphaned, Preparing, Running, Starting};
     let mut cluster = Cluster::default();
     cluster.put(placed(task(1, &service(1, "web", 1), 1), 1, Assigned));
@@ -237,16 +237,16 @@ fn reports_only_raise_a_task_and_end_it_once() {
         assert_eq!(cluster.task(1).state(), seen, "after a report of {reported}");
         assert_eq!(events.is_empty(), reported != seen, "after a report of {reported}");
     }
-    assert!(cluster.report(TaskId::from_bits(2), Running).is_empty(), "a task that is gone");
+    assert!(cluster.report(TaskId::from_bits(2), Running).is_empty(), "reports for unknown tasks are dropped");
 }
 
 #[test]
-fn a_managers_change_keeps_what_the_agent_has_reported_since() {
+fn manager_update_preserves_newer_agent_status() {
     let mut cluster = Cluster::default();
     cluster.put(placed(task(1, &service(1, "web", 1), 1), 1, TaskState::Assigned));
     let mut read = cluster.task(1).clone();
     cluster.report(read.id, TaskState::Running);
-    assert_eq!(cluster.task(1).meta.version, read.meta.version, "a report is no one's conflict");
+    assert_eq!(cluster.task(1).meta.version, read.meta.version, "a report must not change the version");
 
     read.desired = TaskState::Shutdown;
     cluster.apply(vec![Change::Put { expected: read.meta.version, object: read.into() }]);
@@ -255,7 +255,7 @@ fn a_managers_change_keeps_what_the_agent_has_reported_since() {
 }
 
 #[test]
-fn version_and_time_of_creation_are_not_the_writers() {
+fn store_controls_version_and_creation_time() {
     let mut cluster = Cluster::default();
     let mut first = node(1);
     first.meta.version = 77;
@@ -271,7 +271,7 @@ fn version_and_time_of_creation_are_not_the_writers() {
 }
 
 #[test]
-fn a_task_is_listed_by_how_far_it_is() {
+fn indexes_follow_task_state() {
     let mut cluster = Cluster::default();
     let new = task(1, &service(1, "web", 1), 1);
     let unwanted = super::Task { desired: TaskState::Shutdown, ..pending(new.clone()) };
@@ -296,7 +296,7 @@ fn a_task_is_listed_by_how_far_it_is() {
     assert_eq!(cluster.store.service_tasks(new.service).count(), 0);
 }
 
-/// A change of a random kind; some break a rule.
+/// Generates a random change, which may violate an invariant.
 fn any_change(cluster: &Cluster, random: &mut Lcg) -> Change {
     let number = u128::from(random.below(6)) + 1;
     let name = ["a", "b", "c", "d"][random.below(4) as usize];
@@ -327,17 +327,17 @@ fn any_change(cluster: &Cluster, random: &mut Lcg) -> Change {
 }
 
 #[test]
-fn a_restored_snapshot_is_the_store_with_its_indexes_after_any_changes() {
+fn restored_snapshot_matches_store_and_indexes() {
     for seed in 0..20 {
         let mut random = Lcg(seed);
         let mut cluster = Cluster::default();
         cluster.put(node(2));
-        // With all that it refers to.
+        // This also creates the objects that the task references.
         cluster.put(holding(9, "10.9.0.9/24"));
         for step in 0..60 {
             let change = any_change(&cluster, &mut random);
             let index = cluster.store.version() + 1;
-            // Refused or not, the store must be whole afterwards.
+            // The store must stay consistent whether or not the change is rejected.
             let _ = cluster.store.apply(index, vec![change]);
             let restored = Store::restore(cluster.store.snapshot()).unwrap();
             let (restored, store) = (format!("{restored:?}"), format!("{:?}", cluster.store));
@@ -346,7 +346,7 @@ fn a_restored_snapshot_is_the_store_with_its_indexes_after_any_changes() {
     }
 }
 
-/// One object of each kind with something in every field.
+/// Returns objects of several kinds with their fields populated.
 fn whole_objects() -> Vec<Object> {
     let mut host = node(1);
     host.spec.labels.insert("zone".to_owned(), "eu".to_owned());
@@ -399,7 +399,7 @@ fn a_snapshot_keeps_every_field() {
 }
 
 #[test]
-fn changes_read_back_from_the_log_as_written() {
+fn changes_round_trip_through_log_format() {
     for object in whole_objects() {
         let key = object.key();
         let task = TaskId::from_bits(1);
@@ -417,7 +417,7 @@ fn changes_read_back_from_the_log_as_written() {
 }
 
 #[test]
-fn a_view_stays_as_it_was() {
+fn cloned_store_is_unaffected_by_later_writes() {
     let mut cluster = Cluster::default();
     cluster.put(service(1, "web", 1));
     let view = cluster.store.clone();

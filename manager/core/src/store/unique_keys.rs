@@ -1,5 +1,5 @@
-//! What one object has and no other can have meanwhile: names, versions, addresses, ranges, published
-//! ports.
+//! Uniqueness index for exclusive resources: names, payload versions, addresses, subnets and
+//! published ports.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -15,23 +15,23 @@ use super::kind::{Key, Object};
 const FIRST_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 const LAST_ADDRESS: IpAddr = IpAddr::V6(Ipv6Addr::from_bits(u128::MAX));
 
-/// Something that has one holder at the most.
+/// A resource that at most one object may hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Claim {
-    /// A name among those of its kind.
+    /// A name, unique among objects of its kind.
     Name {
         /// The kind.
         kind: ObjectKind,
         /// The name.
         name: String,
     },
-    /// A number among the versions of a secret or config.
+    /// A version number of a payload.
     Version {
-        /// Secret or config.
+        /// The payload kind.
         kind: PayloadKind,
-        /// Its name.
+        /// The payload name.
         name: String,
-        /// The number.
+        /// The version number.
         number: u64,
     },
     /// An address of a network.
@@ -41,9 +41,9 @@ pub enum Claim {
         /// The address.
         address: IpAddr,
     },
-    /// A range of addresses; it meets each that it overlaps.
+    /// A subnet. Conflicts with any overlapping subnet.
     Range(IpNet),
-    /// A published port; it meets each that can't be open beside it ([`PortSpec::excludes`]).
+    /// A published port. Conflicts are defined by [`PortSpec::excludes`].
     Port(Box<PortSpec>),
 }
 
@@ -63,7 +63,7 @@ impl fmt::Display for Claim {
     }
 }
 
-/// Everything that the object claims.
+/// Returns all claims of an object.
 pub(super) fn of(object: &Object) -> Vec<Claim> {
     let name = |kind, name: &String| Claim::Name { kind, name: name.clone() };
     let address = |network, address| Claim::Address { network, address };
@@ -84,7 +84,7 @@ pub(super) fn of(object: &Object) -> Vec<Claim> {
         Object::Service(service) => {
             let vips = service.vips.iter().map(|vip| address(vip.network, vip.address));
             let ports = service.published().map(|port| Claim::Port(Box::new(port)));
-            // Of one that goes another may take over what people call its container.
+            // A service that is being removed releases its container name immediately.
             let container = service.container_name().filter(|_| !service.removing);
             let container = container.map(|own| name(ObjectKind::Container, own));
             let own = vips.chain(ports).chain(container);
@@ -101,15 +101,16 @@ pub(super) fn of(object: &Object) -> Vec<Claim> {
     }
 }
 
-/// Who has what. Derived from the objects alone.
+/// Maps each claim to its holder. Derived entirely from the objects.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Claims {
     names: OrdMap<ObjectKind, OrdMap<String, Key>>,
     versions: OrdMap<(PayloadKind, String), OrdMap<u64, Key>>,
     addresses: OrdMap<(NetworkId, IpAddr), Key>,
-    /// By their first addresses. No two overlap.
+    /// Non-overlapping subnets, keyed by their first address.
     ranges: OrdMap<IpAddr, (IpNet, Key)>,
-    /// By protocol and number: several may share one on different nodes or addresses.
+    /// Published ports by protocol and number. Several services may share a port on different nodes
+    /// or host addresses.
     ports: OrdMap<(i32, u32), Vec<(PortSpec, Key)>>,
 }
 
@@ -118,7 +119,7 @@ impl Claims {
         self.names.get(&kind)?.get(name).copied()
     }
 
-    /// The oldest first.
+    /// Returns the versions of a payload, oldest first.
     pub(super) fn versions(
         &self,
         kind: PayloadKind,
@@ -128,7 +129,7 @@ impl Claims {
         versions.into_iter().flat_map(|versions| versions.values()).copied()
     }
 
-    /// Of all names, with their kind.
+    /// Returns the kind and versions of every payload name.
     pub(super) fn all_versions(&self) -> impl Iterator<Item = (PayloadKind, &OrdMap<u64, Key>)> {
         self.versions.iter().map(|((kind, _), versions)| (*kind, versions))
     }
@@ -137,20 +138,20 @@ impl Claims {
         self.addresses.get(&(network, address)).copied()
     }
 
-    /// Who has an address on the network.
+    /// Returns the objects that hold an address on the network.
     pub(super) fn on_network(&self, network: NetworkId) -> impl Iterator<Item = Key> {
         let all = (network, FIRST_ADDRESS)..=(network, LAST_ADDRESS);
         self.addresses.range(all).map(|(_, holder)| *holder)
     }
 
-    /// Who has a published port that can't be open beside that one.
+    /// Returns the holders of published ports that conflict with `port`.
     pub(super) fn port(&self, port: &PortSpec) -> impl Iterator<Item = Key> {
         let others = self.ports.get(&(port.protocol, port.published_port));
         let others = others.into_iter().flatten().filter(move |(other, _)| other.excludes(port));
         others.map(|(_, holder)| *holder)
     }
 
-    /// Whoever else than `key` has what it claims.
+    /// Returns an object other than `key` that holds a conflicting claim.
     pub(super) fn holder(&self, claim: &Claim, key: Key) -> Option<Key> {
         match claim {
             Claim::Name { kind, name } => self.name(*kind, name),
@@ -160,7 +161,8 @@ impl Claims {
             }
             Claim::Address { network, address } => self.address(*network, *address),
             Claim::Range(range) => {
-                // Of those that begin before its end, the last reaches furthest.
+                // Stored ranges are disjoint, so only the last one that starts before this range
+                // ends needs checking.
                 let before = self.ranges.get_prev(&range.broadcast()).map(|(_, before)| *before);
                 let overlaps = |(other, _): &(IpNet, Key)| other.broadcast() >= range.network();
                 before.filter(overlaps).map(|(_, holder)| holder)
@@ -185,7 +187,7 @@ impl Claims {
             Claim::Port(port) => {
                 let ports = self.ports.entry((port.protocol, port.published_port)).or_default();
                 ports.push((*port, key));
-                // The same however it has come about.
+                // Sort so that the index does not depend on insertion order.
                 ports.sort_by(|(a, of), (b, and)| {
                     (of, &a.host_ip, a.mode).cmp(&(and, &b.host_ip, b.mode))
                 });

@@ -1,5 +1,5 @@
-//! What an agent knows by what it was told, and what it should know: worked out from the whole store, without
-//! the catalog.
+//! A model agent that applies assignment messages, and a reference implementation that computes its
+//! expected state from the store without the catalog.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use shoal_proto::{NetworkId, NodeId};
 
 use crate::store::{Service, Store, Task};
 
-/// Statuses are its own affair.
+/// The assignments known to an agent, excluding task statuses.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Agent {
     pub(crate) tasks: BTreeMap<String, v1::Task>,
@@ -22,7 +22,7 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
-    /// Follows a message. Nothing is taken away that was not there.
+    /// Applies a message, asserting that every removed entry existed.
     pub(crate) fn take(&mut self, told: v1::Assignments) {
         if told.full {
             *self = Self::default();
@@ -51,7 +51,7 @@ impl Agent {
         }
     }
 
-    /// One that knows what the node's should.
+    /// Computes the state that the agent of `node` should have.
     pub(crate) fn expected(store: &Store, node: NodeId) -> Self {
         let tasks = || store.node_tasks(node);
         let live = || tasks().filter(|task| task.holds_resources());
@@ -114,7 +114,7 @@ impl Agent {
         }
     }
 
-    /// Tasks that take connections.
+    /// Counts the endpoints that accept connections.
     pub(crate) fn answering(&self) -> usize {
         self.endpoints.values().filter(|endpoint| endpoint.takes_connections).count()
     }

@@ -1,10 +1,9 @@
-//! Properties: what holds for any input.
+//! Property test runner.
 
 use proptest::strategy::Strategy;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
-/// Tries so many inputs, the same ones each time. Of what fails the smallest input is shown that was
-/// found to fail too.
+/// Checks `property` against `cases` deterministic inputs, and reports a minimal failing input.
 #[track_caller]
 pub(crate) fn for_any<S: Strategy>(cases: u32, inputs: S, property: impl Fn(S::Value)) {
     let config = Config { cases, failure_persistence: None, ..Config::default() };

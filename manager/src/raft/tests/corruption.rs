@@ -1,5 +1,4 @@
-//! What a crash leaves is mended; what else is wrong with the files is said, and nothing is lost
-//! silently.
+//! Tests that crash damage is repaired and other corruption is reported, without silent data loss.
 
 use std::io::Write;
 use std::path::Path;
@@ -8,7 +7,7 @@ use super::super::snapshot::SnapshotFiles;
 use super::super::storage::LogStorage;
 use super::*;
 
-/// A folder with that many stacks, each written by itself.
+/// Creates a Raft directory with `count` stacks, each in a separate write.
 async fn written(count: u64) -> Scratch {
     let scratch = Scratch::new();
     let raft = open(scratch.config()).await;
@@ -19,12 +18,12 @@ async fn written(count: u64) -> Scratch {
     scratch
 }
 
-/// A folder whose log was cut by at least one snapshot, and its store.
+/// Creates a Raft directory whose log has been compacted, and returns it with its store.
 async fn compacted() -> (Scratch, Store) {
     let scratch = Scratch::new();
     let raft = open(often(&scratch)).await;
     let mut seen = BTreeSet::new();
-    // With the third snapshot, the log has been cut at the first.
+    // By the third snapshot, the log has been compacted up to the first.
     for number in 0..1000 {
         raft.propose(create(number)).await.unwrap();
         seen.extend(scratch.files("snapshots", "snap"));
@@ -54,28 +53,28 @@ fn flip(path: &Path, at: usize) {
 }
 
 async fn refusal(scratch: &Scratch) -> RaftError {
-    start(scratch.config(), Box::new(drop)).await.err().expect("the folder is refused")
+    start(scratch.config(), Box::new(drop)).await.err().expect("opening the directory should fail")
 }
 
 #[tokio::test]
-async fn a_torn_end_loses_only_the_write_that_was_under_way() {
+async fn torn_tail_loses_only_last_write() {
     for cut in [1, 7, 40] {
         let scratch = written(5).await;
         let log = fs::File::options().write(true).open(last_log(&scratch)).unwrap();
         log.set_len(log.metadata().unwrap().len() - cut).unwrap();
 
         let raft = open(scratch.config()).await;
-        assert_eq!(stacks(&raft.store()), [0, 1, 2, 3], "{cut} bytes cut off");
+        assert_eq!(stacks(&raft.store()), [0, 1, 2, 3], "{cut} bytes truncated");
         raft.propose(create(4)).await.unwrap();
         raft.shutdown().await;
         let raft = open(scratch.config()).await;
-        assert_eq!(stacks(&raft.store()), [0, 1, 2, 3, 4], "{cut} bytes cut off");
+        assert_eq!(stacks(&raft.store()), [0, 1, 2, 3, 4], "{cut} bytes truncated");
         raft.shutdown().await;
     }
 }
 
 #[tokio::test]
-async fn what_is_no_record_behind_the_last_one_is_dropped() {
+async fn trailing_garbage_is_discarded() {
     for tail in [vec![0u8; 5000], vec![0xaa; 50], vec![0; 3]] {
         let scratch = written(5).await;
         let mut log = fs::File::options().append(true).open(last_log(&scratch)).unwrap();
@@ -87,7 +86,7 @@ async fn what_is_no_record_behind_the_last_one_is_dropped() {
 }
 
 #[tokio::test]
-async fn damage_before_whole_records_is_reported() {
+async fn corruption_before_valid_records_is_reported() {
     let whole = written(10).await;
     let half = fs::metadata(last_log(&whole)).unwrap().len() / 2;
     for at in (0..usize::try_from(half).unwrap()).step_by(37) {
@@ -100,20 +99,20 @@ async fn damage_before_whole_records_is_reported() {
             matches!(&error, RaftError::Corrupt { path, .. } if *path == log),
             "byte {at}: {error}"
         );
-        assert_eq!(fs::read(&log).unwrap(), damaged, "it was written to");
+        assert_eq!(fs::read(&log).unwrap(), damaged, "the corrupt log was modified");
     }
 }
 
 #[tokio::test]
-async fn a_cut_log_and_its_snapshot_make_the_same_store() {
+async fn compacted_log_and_snapshot_restore_store() {
     let (scratch, store) = compacted().await;
     let key = scratch.config().key;
     let snapshots = SnapshotFiles::open(scratch.0.join("snapshots"), &key).unwrap();
     let newest = snapshots.newest().unwrap().unwrap().0;
     let found = Some((newest, Members::default()));
     let log = LogStorage::open(&scratch.0.join("log"), &key, Some(1), found).unwrap();
-    assert!(log.mark().index > 0, "the log was not cut");
-    assert!(log.mark().index < newest.index, "the log is cut at the newest snapshot");
+    assert!(log.mark().index > 0, "the log was not compacted");
+    assert!(log.mark().index < newest.index, "the log was compacted up to the newest snapshot");
     drop(log);
     let raft = open(often(&scratch)).await;
     assert_eq!(raft.store().snapshot(), store.snapshot());
@@ -121,7 +120,7 @@ async fn a_cut_log_and_its_snapshot_make_the_same_store() {
 }
 
 #[tokio::test]
-async fn the_snapshot_before_a_damaged_one_is_as_good() {
+async fn corrupt_snapshot_falls_back_to_previous() {
     let (scratch, store) = compacted().await;
     let snapshots = scratch.files("snapshots", "snap");
     flip(snapshots.last().unwrap(), 100);
@@ -131,7 +130,7 @@ async fn the_snapshot_before_a_damaged_one_is_as_good() {
 }
 
 #[tokio::test]
-async fn without_a_whole_snapshot_a_cut_log_is_refused() {
+async fn rejects_compacted_log_without_valid_snapshot() {
     let (scratch, _) = compacted().await;
     for snapshot in scratch.files("snapshots", "snap") {
         flip(&snapshot, 100);
@@ -140,14 +139,14 @@ async fn without_a_whole_snapshot_a_cut_log_is_refused() {
 }
 
 #[tokio::test]
-async fn a_snapshot_without_its_log_begins_no_new_group() {
+async fn rejects_snapshot_without_log() {
     let (scratch, _) = compacted().await;
     fs::remove_dir_all(scratch.0.join("log")).unwrap();
     assert!(matches!(refusal(&scratch).await, RaftError::Corrupt { .. }));
 }
 
 #[tokio::test]
-async fn nothing_can_be_read_of_the_files_and_another_key_opens_none() {
+async fn files_are_encrypted_and_wrong_key_fails() {
     let (scratch, _) = compacted().await;
     let files = [scratch.files("log", "raftlog"), scratch.files("snapshots", "snap")].concat();
     for file in files {

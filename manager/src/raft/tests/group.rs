@@ -1,4 +1,4 @@
-//! Groups of several, in one process: real logs on disk, and a network whose links can be cut.
+//! Tests of multi-member Raft groups in one process, with on-disk logs and a simulated network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use super::*;
 
-/// Carries messages between members. Links that are cut lose them.
+/// A simulated network that drops messages to and from partitioned members.
 #[derive(Clone, Default)]
 struct Network {
     shared: Arc<Mutex<Links>>,
@@ -100,12 +100,12 @@ impl Group {
         self.members.insert(member, raft);
     }
 
-    /// As a manager joins: told everything first, then given a say.
+    /// Adds a member as a learner and promotes it to voter once it has caught up.
     async fn take_in(&mut self, member: u64) {
         self.open(member, Begin::Join).await;
         let leader = self.leader().await;
         leader.change_members(MemberChange::Learner(member)).await.unwrap();
-        until("it has caught up", async || leader.caught_up().await.unwrap().contains(&member))
+        until("the learner has caught up", async || leader.caught_up().await.unwrap().contains(&member))
             .await;
         leader.change_members(MemberChange::Voter(member)).await.unwrap();
     }
@@ -115,7 +115,7 @@ impl Group {
         self.members.remove(&member).unwrap().shutdown().await;
     }
 
-    /// A member that leads, is not cut off, and is followed by most.
+    /// Waits for a leader that is not partitioned, and returns the one with the highest term.
     async fn leader(&self) -> Raft {
         let deadline = Instant::now() + Duration::from_secs(20);
         loop {
@@ -125,12 +125,12 @@ impl Group {
             if let Some((_, raft)) = leading.max_by_key(|(_, raft)| raft.status().term) {
                 return raft.clone();
             }
-            assert!(Instant::now() < deadline, "nobody leads");
+            assert!(Instant::now() < deadline, "no leader was elected");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 
-    /// Commits on whoever leads, through changes of leaders; returns the term it was done in.
+    /// Creates a stack through the current leader, retrying across leader changes.
     async fn write(&self, number: u64) {
         let deadline = Instant::now() + Duration::from_secs(20);
         loop {
@@ -139,10 +139,10 @@ impl Group {
                 tokio::time::timeout(Duration::from_secs(5), leader.propose(create(number)));
             match wrote.await {
                 Ok(Ok(_)) => return,
-                // Made already, by the try before.
+                // An earlier attempt already committed.
                 Ok(Err(ProposeError::Conflict(_))) => return,
                 Ok(Err(error)) => assert!(Instant::now() < deadline, "{error}"),
-                Err(_) => assert!(Instant::now() < deadline, "no answer"),
+                Err(_) => assert!(Instant::now() < deadline, "the proposal timed out"),
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -150,7 +150,7 @@ impl Group {
 
     async fn until_all_have(&self, wanted: &[u64]) {
         for (id, raft) in &self.members {
-            until(&format!("member {id} has all"), async || stacks(&raft.store()) == wanted).await;
+            until(&format!("member {id} has all stacks"), async || stacks(&raft.store()) == wanted).await;
         }
     }
 }
@@ -162,7 +162,7 @@ async fn raft_start(config: RaftConfig, outbox: Outbox) -> Raft {
 async fn until(what: &str, condition: impl AsyncFn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(20);
     while !condition().await {
-        assert!(Instant::now() < deadline, "not in time: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -172,7 +172,7 @@ fn voters(members: &[u64]) -> Members {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_join_and_all_have_every_write() {
+async fn writes_replicate_to_joined_members() {
     let group = Group::start(3, 1000).await;
     for number in 0..50 {
         group.write(number).await;
@@ -180,14 +180,14 @@ async fn members_join_and_all_have_every_write() {
     let all: Vec<u64> = (0..50).collect();
     group.until_all_have(&all).await;
     for raft in group.members.values() {
-        until("all know who is in it", async || raft.members() == voters(&[1, 2, 3])).await;
+        until("the member sees all three voters", async || raft.members() == voters(&[1, 2, 3])).await;
     }
     let followers = group.members.values().filter(|raft| !is_leader(raft.leadership())).count();
     assert_eq!(followers, 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_leader_is_lost_and_nothing_that_was_acknowledged_with_it() {
+async fn acknowledged_writes_survive_leader_loss() {
     let mut group = Group::start(3, 1000).await;
     for number in 0..20 {
         group.write(number).await;
@@ -204,7 +204,7 @@ async fn the_leader_is_lost_and_nothing_that_was_acknowledged_with_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_is_cut_off_acknowledges_nothing_and_gives_up() {
+async fn partitioned_leader_fails_writes_and_steps_down() {
     let group = Group::start(3, 1000).await;
     group.write(0).await;
     let old = group.leader().await;
@@ -218,14 +218,14 @@ async fn a_leader_that_is_cut_off_acknowledges_nothing_and_gives_up() {
     }
     let refused = alone.await.unwrap();
     assert!(matches!(refused, Err(ProposeError::LeaderChanged)), "{refused:?}");
-    assert!(!is_leader(old.leadership()), "it knows that it does not lead");
+    assert!(!is_leader(old.leadership()), "the old leader should have stepped down");
     group.network.cut(old.status().id, false);
     let all: Vec<u64> = (0..10).collect();
     group.until_all_have(&all).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_most_of_the_members_nothing_is_acknowledged() {
+async fn nothing_is_acknowledged_without_quorum() {
     let group = Group::start(3, 1000).await;
     group.write(0).await;
     let leader = group.leader().await.status().id;
@@ -235,19 +235,19 @@ async fn without_most_of_the_members_nothing_is_acknowledged() {
     let raft = &group.members[&leader];
     assert!(raft.propose(create(1)).await.is_err());
     let read = tokio::time::timeout(Duration::from_millis(500), raft.read_barrier()).await;
-    assert!(!matches!(read, Ok(Ok(_))), "nobody leads");
+    assert!(!matches!(read, Ok(Ok(_))), "reads should fail without a leader");
     for member in group.members.keys() {
         group.network.cut(*member, false);
     }
     group.write(2).await;
-    until("it is whole again", async || {
+    until("all members have the new write", async || {
         group.members.values().all(|raft| stacks(&raft.store()).contains(&2))
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_that_was_away_for_long_catches_up_by_a_snapshot_and_keeps_it() {
+async fn lagging_member_installs_and_persists_snapshot() {
     let mut group = Group::start(3, 20).await;
     let away = (1..=3).find(|id| !is_leader(group.members[id].leadership())).unwrap();
     group.crash(away).await;
@@ -258,7 +258,7 @@ async fn one_that_was_away_for_long_catches_up_by_a_snapshot_and_keeps_it() {
     group.open(away, Begin::Found).await;
     let all: Vec<u64> = (0..150).collect();
     group.until_all_have(&all).await;
-    assert!(group.network.shared.lock().unwrap().snapshots > before, "the log alone did it");
+    assert!(group.network.shared.lock().unwrap().snapshots > before, "no snapshot was sent");
     group.crash(away).await;
     group.open(away, Begin::Found).await;
     group.write(150).await;
@@ -266,7 +266,7 @@ async fn one_that_was_away_for_long_catches_up_by_a_snapshot_and_keeps_it() {
     group.until_all_have(&all).await;
 }
 
-/// Whoever reads the snapshots of a folder waits until this is dropped.
+/// A guard that blocks reads of a directory's snapshots until it is dropped.
 struct SlowDisk {
     pipes: Vec<(PathBuf, fs::File)>,
 }
@@ -293,7 +293,7 @@ impl Drop for SlowDisk {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_leader_goes_on_while_a_snapshot_for_another_is_read() {
+async fn slow_snapshot_read_does_not_block_leader() {
     let mut group = Group::start(3, 20).await;
     let away = (1..=3).find(|id| !is_leader(group.members[id].leadership())).unwrap();
     group.crash(away).await;
@@ -306,18 +306,18 @@ async fn the_leader_goes_on_while_a_snapshot_for_another_is_read() {
     let before = group.network.shared.lock().unwrap().snapshots;
     group.open(away, Begin::Found).await;
     let network = group.network.clone();
-    until("it is to have one", async || network.shared.lock().unwrap().snapshots > before).await;
+    until("a snapshot transfer starts", async || network.shared.lock().unwrap().snapshots > before).await;
     for number in 150..155 {
         group.write(number).await;
     }
-    assert_eq!((leader.status().leader, leader.status().term), (id, term), "nobody has missed it");
+    assert_eq!((leader.status().leader, leader.status().term), (id, term), "the leader and term should be unchanged");
     drop(slow);
     let all: Vec<u64> = (0..155).collect();
     group.until_all_have(&all).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_go_down_and_come_back() {
+async fn group_recovers_after_all_members_restart() {
     let mut group = Group::start(3, 20).await;
     for number in 0..50 {
         group.write(number).await;
@@ -334,7 +334,7 @@ async fn all_go_down_and_come_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disk_that_is_put_back_to_an_older_copy_is_brought_up_to_date() {
+async fn member_with_rolled_back_disk_catches_up() {
     for (snapshot_every, more) in [(1000, 20), (20, 150)] {
         let mut group = Group::start(3, snapshot_every).await;
         group.write(0).await;
@@ -350,13 +350,13 @@ async fn a_disk_that_is_put_back_to_an_older_copy_is_brought_up_to_date() {
         group.crash(member).await;
         group.scratches.insert(member, older);
         group.open(member, Begin::Found).await;
-        // Nobody writes anything more.
+        // The member must catch up without further writes.
         group.until_all_have(&all).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_go_and_the_last_does_not() {
+async fn removes_members_except_last_voter() {
     let mut group = Group::start(3, 1000).await;
     group.write(0).await;
     let leader = group.leader().await;
@@ -375,18 +375,18 @@ async fn members_go_and_the_last_does_not() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_is_handed_over_where_asked() {
+async fn transfers_leadership_to_requested_member() {
     let group = Group::start(3, 1000).await;
     group.write(0).await;
     let leader = group.leader().await;
     let next = (1..=3).find(|member| *member != leader.status().id).unwrap();
     leader.transfer_leadership(next);
-    until("the other leads", async || is_leader(group.members[&next].leadership())).await;
+    until("the target is the leader", async || is_leader(group.members[&next].leadership())).await;
     group.write(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_that_make_no_sense_change_nothing() {
+async fn malformed_messages_are_ignored() {
     let group = Group::start(3, 1000).await;
     group.write(0).await;
     for raft in group.members.values() {
@@ -399,7 +399,7 @@ async fn messages_that_make_no_sense_change_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_member_reads_what_was_acknowledged_anywhere() {
+async fn reads_on_any_member_see_acknowledged_writes() {
     let group = Group::start(3, 1000).await;
     for number in 0..20 {
         group.write(number).await;
@@ -416,7 +416,7 @@ async fn reads_wait_for_the_next_leader() {
     let lost = group.leader().await.status().id;
     group.crash(lost).await;
     for raft in group.members.values() {
-        until("it is read", async || {
+        until("the read succeeds", async || {
             let read = tokio::time::timeout(Duration::from_millis(500), raft.read_barrier()).await;
             matches!(read, Ok(Ok(store)) if stacks(&store) == [0])
         })
@@ -425,7 +425,7 @@ async fn reads_wait_for_the_next_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_that_is_left_goes_on_alone_with_all_that_it_knows() {
+async fn survivor_forces_new_cluster_with_its_state() {
     let mut group = Group::start(3, 20).await;
     for number in 0..50 {
         group.write(number).await;
@@ -437,10 +437,10 @@ async fn one_that_is_left_goes_on_alone_with_all_that_it_knows() {
     }
     group.open(2, Begin::Alone).await;
     let alone = group.members[&2].clone();
-    until("it leads", async || is_leader(alone.leadership())).await;
+    until("the survivor is the leader", async || is_leader(alone.leadership())).await;
     assert_eq!((stacks(&alone.store()), alone.members()), (all, voters(&[2])));
     group.write(50).await;
-    // It stays so, and others can join.
+    // The new membership survives a restart, and other members can join.
     group.crash(2).await;
     group.open(2, Begin::Join).await;
     assert_eq!(group.members[&2].members(), voters(&[2]));
@@ -450,7 +450,7 @@ async fn one_that_is_left_goes_on_alone_with_all_that_it_knows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_begins_with_what_another_one_had() {
+async fn restores_group_from_existing_store() {
     let group = Group::start(1, 1000).await;
     for number in 0..5 {
         group.write(number).await;
@@ -459,7 +459,7 @@ async fn a_group_begins_with_what_another_one_had() {
     let mut restored = Group::empty(1000);
     restored.open(1, Begin::Restore(Box::new(store.clone()))).await;
     restored.write(5).await;
-    // What came after is not lost when it begins so once more.
+    // Restarting in restore mode must not discard later writes.
     restored.crash(1).await;
     restored.open(1, Begin::Restore(Box::new(store))).await;
     restored.write(6).await;

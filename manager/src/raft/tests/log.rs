@@ -1,4 +1,4 @@
-//! What raft asks of its log.
+//! Tests of the Raft log storage.
 
 use raft::Storage as _;
 use raft::eraftpb::Entry;
@@ -15,11 +15,11 @@ fn open_log(scratch: &Scratch) -> LogStorage {
 }
 
 #[test]
-fn the_term_of_a_large_entry_is_told_without_a_look_at_it() {
+fn term_lookup_does_not_read_large_entry() {
     let scratch = Scratch::new();
     let mut log = open_log(&scratch);
     log.append(&[entry(1, 4, 0), entry(2, 5, 8 << 20)], None).unwrap();
-    // As after a restart.
+    // Simulate a restart.
     drop(log);
     let log = open_log(&scratch);
     let begun = Instant::now();
@@ -30,7 +30,7 @@ fn the_term_of_a_large_entry_is_told_without_a_look_at_it() {
 }
 
 #[test]
-fn terms_are_those_of_the_entries_that_there_are() {
+fn terms_follow_append_compact_and_reset() {
     let scratch = Scratch::new();
     let mut log = open_log(&scratch);
     let terms = |log: &LogStorage| (0..7).map(|index| log.term(index).ok()).collect::<Vec<_>>();

@@ -1,4 +1,4 @@
-//! Which containers `ctl ps` shows: the filters of `docker ps`.
+//! Filters for `ctl ps`, compatible with `docker ps`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use super::{Filter, FilterError, has_label, pass, pattern, truth};
 use crate::status::{health_name, status_name};
 use crate::text::port_range;
 
-/// The ids of images by those that they are built on, as the filters name them.
+/// Maps each `ancestor` filter value to the IDs of the images derived from it.
 pub type Built = BTreeMap<String, BTreeSet<String>>;
 
 const KEYS: [&str; 14] = [
@@ -40,22 +40,23 @@ pub fn parse(text: &str) -> Result<Filter, FilterError> {
     }
 }
 
-/// First, last, and the protocol.
+/// Parses `PORT[-PORT][/PROTOCOL]` into the first port, last port and protocol.
 fn ports(text: &str) -> Option<(u16, u16, &str)> {
     let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let (first, last) = port_range(ports)?;
     ["tcp", "udp", "sctp"].contains(&protocol).then_some((first, last, protocol))
 }
 
-/// Whether containers that don't run are looked at too.
+/// Returns whether the filters imply `--all`.
 pub fn is_about_all(filters: &[Filter]) -> bool {
     filters.iter().any(|filter| ["status", "exited"].contains(&filter.key))
 }
 
-/// Leaves those that match.
+/// Retains only the containers that match `filters`.
 ///
 /// # Errors
-/// There is no container that others are to be older or newer than.
+///
+/// Returns an error if a `before` or `since` filter names an unknown container.
 pub fn keep(
     filters: &[Filter],
     built: &Built,
@@ -98,7 +99,7 @@ fn matches(
         })
     };
     match *key {
-        // Docker's names begin with a slash, and patterns know it.
+        // Docker's container names start with a slash, and patterns may rely on it.
         "name" => pattern(value).is_ok_and(|pattern| {
             pattern.is_match(one.name.as_bytes())
                 || pattern.is_match(format!("/{}", one.name).as_bytes())
@@ -127,7 +128,8 @@ fn matches(
     }
 }
 
-/// By the image's name, where `latest` goes without saying, or its id.
+/// Returns whether the container uses `image`, given as a name (default tag `latest`) or an ID
+/// prefix.
 fn is_made_of(one: &ContainerSummary, image: &str) -> bool {
     let id = |text: &str| text.strip_prefix("sha256:").unwrap_or(text).to_owned();
     whole(&one.image) == whole(image)
@@ -178,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn each_filter_does_what_dockers_does() {
+    fn filters_match_docker() {
         const ALL: &str = "myweb1 web1 db";
         for (filters, expected) in [
             (&["name=web"][..], "myweb1 web1"),
@@ -212,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_there_is_not_is_refused_with_those_that_there_are() {
+    fn invalid_filter_error_lists_valid_values() {
         for (text, said) in [
             ("status=up", "one of created, running"),
             ("health=ill", "unhealthy"),

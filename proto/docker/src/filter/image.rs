@@ -1,4 +1,4 @@
-//! Which images are listed.
+//! Filters for `ctl image ls`.
 
 use shoal_proto::v1::ImageSummary;
 
@@ -16,16 +16,17 @@ pub fn parse(text: &str) -> Result<Filter, FilterError> {
     if filter.key == "dangling" { filter.boolean() } else { Ok(filter) }
 }
 
-/// The labels that they are to have: the agent is asked for those.
+/// Returns the label selectors, which the agent evaluates.
 pub fn labels(filters: &[Filter]) -> Vec<String> {
     let labels = filters.iter().filter(|filter| filter.key == "label");
     labels.map(|filter| filter.value.clone()).collect()
 }
 
-/// Leaves those that match; of a reference, the names of an image that do.
+/// Retains the matching images. A `reference` filter also drops their non-matching names.
 ///
 /// # Errors
-/// There is no image that others are to be older or newer than.
+///
+/// Returns an error if a `before` or `since` filter names an unknown image.
 pub fn keep(filters: &[Filter], images: &mut Vec<ImageSummary>) -> Result<(), FilterError> {
     let time = |image: &ImageSummary| image.created.map(|at| (at.seconds, at.nanos));
     let mut times = Vec::new();
@@ -44,7 +45,7 @@ pub fn keep(filters: &[Filter], images: &mut Vec<ImageSummary>) -> Result<(), Fi
         let references: Vec<&Filter> = filters.iter().filter(|one| one.key == REFERENCE).collect();
         if !references.is_empty() {
             image.tags.retain(|tag| references.iter().any(|one| refers(&one.value, tag)));
-            // Of a digest the repository counts.
+            // Match digests by repository.
             image.digests.retain(|digest| {
                 let repository = digest.split('@').next().unwrap_or_default();
                 references.iter().any(|one| wildcard(&one.value, repository))
@@ -70,7 +71,7 @@ fn is_called(image: &ImageSummary, name: &str) -> bool {
     by_id || image.tags.iter().any(|tag| refers(name, tag))
 }
 
-/// A name alone is of all its tags.
+/// Returns whether `pattern` matches `tag`. A pattern without a tag matches every tag.
 fn refers(pattern: &str, tag: &str) -> bool {
     let name = tag.rsplit_once(':').map_or(tag, |(name, _)| name);
     wildcard(pattern, tag) || wildcard(pattern, name)
@@ -83,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn images_are_found_by_name_age_and_want_of_a_name() {
+    fn filters_by_reference_age_and_dangling() {
         let image = |id: &str, tags: &[&str], seconds| ImageSummary {
             id: format!("sha256:{id}"),
             tags: tags.iter().map(|&tag| tag.to_owned()).collect(),
@@ -111,6 +112,6 @@ mod tests {
         let digest = "app@sha256:0".to_owned();
         let mut images = vec![ImageSummary { digests: vec![digest], ..image("aaaa", &["x:1"], 3) }];
         keep(&[parse("reference=x").unwrap()], &mut images).unwrap();
-        assert!(images[0].digests.is_empty(), "it is another repository's");
+        assert!(images[0].digests.is_empty(), "the digest belongs to another repository");
     }
 }

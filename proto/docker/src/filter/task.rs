@@ -1,4 +1,4 @@
-//! Which tasks a listing shows.
+//! Filters for task listings.
 
 use shoal_proto::v1::{Health, Task, TaskState};
 
@@ -23,7 +23,7 @@ const STATES: [TaskState; 13] = [
     TaskState::Orphaned,
 ];
 
-/// What managers want of tasks; Docker knows running, shutdown and accepted.
+/// Valid `desired-state` values. Docker accepts only running, shutdown and accepted.
 const DESIRED: [TaskState; 5] = [
     TaskState::Running,
     TaskState::Shutdown,
@@ -48,7 +48,8 @@ pub fn parse(text: &str) -> Result<Filter, FilterError> {
     }
 }
 
-/// `node`: the name of its node. `is_node` tells whether one is called so: only what is no name is the beginning of an id.
+/// Returns whether `task`, which is on the node named `node`, matches. A `node=` value is a name if
+/// `is_node` accepts it, and otherwise an ID prefix.
 pub fn matches(
     filters: &[Filter],
     task: &Task,
@@ -93,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn each_key_looks_at_its_field() {
+    fn each_key_matches_its_field() {
         for text in [
             "name=shop_w",
             "name=shop_web.2",
@@ -123,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unknown_is_refused_with_what_is_known() {
+    fn invalid_filter_error_lists_valid_values() {
         for (text, known) in [
             ("service=web", "desired-state"),
             ("desired-state=up", "shutdown"),

@@ -1,4 +1,5 @@
-//! Nodes, services, tasks, secrets and configs: what Docker Swarm has of them, and beside it what it lacks.
+//! Converts nodes, services, tasks, secrets and configs to Docker Swarm's JSON, with some
+//! Shoal-specific fields.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +26,7 @@ fn resources(resources: Option<&Resources>) -> Value {
     }
 }
 
-/// Docker's swarm.Node; `Reserved` and `Free` are beside it.
+/// Converts a node to Docker's `swarm.Node`, adding `Reserved` and `Free`.
 pub fn node(node: &Node) -> Value {
     let spec = node.spec.clone().unwrap_or_default();
     let host = node.description.clone().unwrap_or_default();
@@ -56,7 +57,7 @@ pub fn node(node: &Node) -> Value {
             "Availability": spec.availability().to_string(),
         },
         "Description": object! {
-            // What listings and constraints mean by it.
+            // Listings and constraints use the node name as its hostname.
             "Hostname": &spec.name,
             "Platform": object! { "Architecture": platform.architecture, "OS": platform.os },
             "Resources": resources(host.resources.as_ref()),
@@ -76,7 +77,8 @@ pub fn node(node: &Node) -> Value {
     }
 }
 
-/// Docker's swarm.Secret and swarm.Config; a config with its data.
+/// Converts a payload to Docker's `swarm.Secret` or `swarm.Config`. Only configs include their
+/// data.
 pub fn payload(payload: &Payload) -> Value {
     let spec = payload.spec.clone().unwrap_or_default();
     let meta = payload.meta.unwrap_or_default();
@@ -102,7 +104,7 @@ pub fn payload(payload: &Payload) -> Value {
     }
 }
 
-/// Docker's swarm.Service.
+/// Converts a service to Docker's `swarm.Service`.
 pub fn service(service: &Service) -> Value {
     let spec = service.spec.clone().unwrap_or_default();
     let meta = service.meta.unwrap_or_default();
@@ -329,7 +331,7 @@ fn mount(mount: &Mount) -> Value {
     }
 }
 
-/// Docker's swarm.Task.
+/// Converts a task to Docker's `swarm.Task`.
 pub fn task(task: &Task) -> Value {
     let meta = task.meta.unwrap_or_default();
     let status = task.status.clone().unwrap_or_default();

@@ -1,4 +1,5 @@
-//! A container as it is: what it was asked to be together with what its image brings.
+//! Converts a container to Docker's inspect JSON, merging its configuration with the image's
+//! defaults.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use shoal_proto::v1::{
 use super::{nanoseconds, time};
 use crate::{Value, object};
 
-/// Docker's types.ContainerJSON.
+/// Converts a container to Docker's `types.ContainerJSON`.
 pub fn container(found: &InspectContainerResponse) -> Value {
     let summary = found.summary.clone().unwrap_or_default();
     let config = found.config.clone().unwrap_or_default();
@@ -154,16 +155,16 @@ fn config(id: &str, config: &ContainerConfig, spec: &ContainerSpec, image: &Json
     }
 }
 
-/// One's own variables, and behind them those of the image that they leave.
+/// Returns the container's variables, followed by the image's variables that they do not override.
 fn environment(own: &[String], image: Vec<String>) -> Vec<String> {
     let name = |entry: &str| entry.split('=').next().unwrap_or_default().to_owned();
     let taken: Vec<String> = own.iter().map(|entry| name(entry)).collect();
-    // A name alone takes one of the image's away.
+    // A bare name unsets the image's variable.
     let set = own.iter().filter(|entry| entry.contains('=')).cloned();
     set.chain(image.into_iter().filter(|entry| !taken.contains(&name(entry)))).collect()
 }
 
-/// One's own, and what it leaves open from the image's.
+/// Returns the container's health check, with unset fields taken from the image.
 pub(super) fn healthcheck(own: Option<&HealthCheck>, image: &Json) -> Value {
     let test = own.map(|check| check.test.clone()).unwrap_or_default();
     let of_image = image["Test"].as_array().into_iter().flatten();
@@ -189,7 +190,7 @@ pub(super) fn healthcheck(own: Option<&HealthCheck>, image: &Json) -> Value {
     }
 }
 
-/// Docker's container.HostConfig, as far as there is the same.
+/// Builds the fields of Docker's `container.HostConfig` that have an equivalent in Shoal.
 fn host_config(config: &ContainerConfig, spec: &ContainerSpec) -> Value {
     let limits = spec.limits.clone().unwrap_or_default();
     let log = spec.log.clone().unwrap_or_default();
@@ -222,7 +223,7 @@ fn host_config(config: &ContainerConfig, spec: &ContainerSpec) -> Value {
     let hosts = spec.extra_hosts.iter().map(|host| host.replacen('=', ":", 1));
     object! {
         "Binds": Value::list_or_null(binds.collect::<Vec<_>>()),
-        // However they were asked for, they are among the binds.
+        // Mounts are listed in `Binds`, regardless of which flag created them.
         "Mounts": Value::list_or_null(Vec::<String>::new()),
         "VolumesFrom": Value::list_or_null(Vec::<String>::new()),
         "LogConfig": object! { "Type": or(&log.name, "json-file"), "Config": log.options },
@@ -263,7 +264,7 @@ fn host_config(config: &ContainerConfig, spec: &ContainerSpec) -> Value {
         "Devices": spec.devices.iter().map(device).collect::<Vec<_>>(),
         "DeviceCgroupRules": Value::list_or_null(spec.device_cgroup_rules.clone()),
         "MemoryReservation": limits.memory_reservation_bytes,
-        // As much again, unless somebody says otherwise.
+        // Defaults to twice the memory limit.
         "MemorySwap": match limits.memory_swap_bytes {
             0 => limits.memory_bytes.saturating_mul(2),
             set => set,
@@ -287,7 +288,8 @@ fn restart(policy: Option<&ContainerRestartPolicy>) -> Value {
     object! { "Name": name, "MaximumRetryCount": policy.max_retries }
 }
 
-/// What was asked for: without an address, and without a port where any will do.
+/// Builds `PortBindings` from the requested ports. An unspecified address or port is an empty
+/// string.
 fn bindings(ports: &[PortSpec]) -> Value {
     let mut found: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     for port in ports {
@@ -302,7 +304,8 @@ fn bindings(ports: &[PortSpec]) -> Value {
     found.into()
 }
 
-/// `{"80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "8080"}]}`; null for one that is not published.
+/// Builds `NetworkSettings.Ports`, such as `{"80/tcp": [{"HostIp": "0.0.0.0", "HostPort":
+/// "8080"}]}`. Unpublished ports map to null.
 fn ports(ports: &[PortSpec]) -> Value {
     let mut found: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     for port in ports {
@@ -342,7 +345,7 @@ fn network_settings(found: &InspectContainerResponse, published: &[PortSpec], pi
     let networks = found.networks.iter().map(|network| (network.name.clone(), endpoint(network)));
     object! {
         "Ports": ports(published),
-        // For nsenter(1) --net=….
+        // A path usable with `nsenter --net=…`.
         "SandboxKey": if pid == 0 { String::new() } else { format!("/proc/{pid}/ns/net") },
         "IPAddress": &found.address,
         "IPPrefixLen": length,
@@ -371,7 +374,7 @@ fn endpoint(network: &ContainerNetworkInfo) -> Value {
     }
 }
 
-/// An address, and the length of its network's prefix; 0 without one.
+/// Splits CIDR notation into the address and the prefix length, which is 0 if absent.
 fn split(cidr: &str) -> (&str, i64) {
     let (address, length) = cidr.split_once('/').unwrap_or((cidr, ""));
     (address, length.parse().unwrap_or(0))

@@ -1,4 +1,4 @@
-//! Images.
+//! Converts an image to Docker's inspect JSON.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use shoal_proto::v1::InspectImageResponse;
 use super::container::healthcheck;
 use crate::{Value, object};
 
-/// Docker's types.ImageInspect; `ManifestDigest` is beside it.
+/// Converts an image to Docker's `types.ImageInspect`, adding `ManifestDigest`.
 pub fn image(found: &InspectImageResponse) -> Value {
     let image = found.image.clone().unwrap_or_default();
     let whole: Json = serde_json::from_str(&found.config).unwrap_or_default();
@@ -33,8 +33,8 @@ pub fn image(found: &InspectImageResponse) -> Value {
     }
 }
 
-/// What its containers have unless they are asked to be otherwise. Docker's has all fields, an image's
-/// configuration only those that are set.
+/// Builds the image's default container configuration. Docker includes fields that the OCI config
+/// omits when unset.
 fn config(own: &Json) -> Value {
     let text = |name: &str| own[name].as_str().unwrap_or_default().to_owned();
     let list = |name: &str| -> Value {

@@ -1,4 +1,4 @@
-//! Networks and volumes.
+//! Converts networks and volumes to Docker's inspect JSON.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,12 @@ use shoal_proto::v1::{GetNetworkResponse, Volume};
 use super::time;
 use crate::{Value, object};
 
-/// Docker's types.NetworkResource.
+/// Converts a cluster network to Docker's `types.NetworkResource`.
 pub fn network(found: &GetNetworkResponse) -> Value {
     shape(found, "overlay", "swarm")
 }
 
-/// The same of one that every node has itself.
+/// Converts a node's `bridge`, `host` or `none` network to Docker's `types.NetworkResource`.
 pub fn node_network(found: &GetNetworkResponse) -> Value {
     let spec = found.network.as_ref().and_then(|network| network.spec.as_ref());
     let driver = match spec.map_or("", |spec| &spec.name) {
@@ -27,7 +27,7 @@ fn shape(found: &GetNetworkResponse, driver: &str, scope: &str) -> Value {
     let spec = network.spec.clone().unwrap_or_default();
     let meta = network.meta.unwrap_or_default();
     let range = |subnet: &str, gateway: &str| {
-        // Both are about IPv4 alone.
+        // The IP range and auxiliary addresses apply only to IPv4.
         let (ip_range, reserved) = match subnet == network.subnet {
             true => (spec.ip_range.as_str(), spec.aux_addresses.clone()),
             false => ("", BTreeMap::new()),
@@ -46,7 +46,7 @@ fn shape(found: &GetNetworkResponse, driver: &str, scope: &str) -> Value {
     if !network.subnet6.is_empty() {
         ranges.push(range(&network.subnet6, ""));
     }
-    // As Docker writes them: with the length of the network's prefix.
+    // Docker appends the subnet's prefix length to addresses.
     let within = |address: &str, subnet: &str| match subnet.split_once('/') {
         Some((_, length)) if !address.is_empty() => format!("{address}/{length}"),
         _ => address.to_owned(),
@@ -81,7 +81,7 @@ fn shape(found: &GetNetworkResponse, driver: &str, scope: &str) -> Value {
     }
 }
 
-/// Docker's types.Volume; `UsedBy` is beside it.
+/// Converts a volume to Docker's `types.Volume`, adding `UsedBy`.
 pub fn volume(volume: &Volume) -> Value {
     object! {
         "CreatedAt": time(volume.created_at.as_ref()),

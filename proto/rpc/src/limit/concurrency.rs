@@ -1,5 +1,7 @@
-//! So many calls of one caller are under way at a time, however many connections it has. A call is over when its answer has
-//! left: until then that is in memory, and who does not read decides for how long.
+//! Limits concurrent requests per caller, across all of its connections.
+//!
+//! A request counts until its response has been fully sent, because a client that does not read
+//! keeps the response in memory.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -9,10 +11,10 @@ use prost::bytes::Bytes;
 use tokio::sync::Semaphore;
 use tonic::body::Body;
 
-/// Callers that are remembered before those are forgotten that have no call under way.
+/// Number of tracked callers at which idle ones start to be pruned.
 const MANY: usize = 1024;
 
-/// A semaphore for each caller, as long as somebody has it or a permit of it. Clones share them.
+/// One semaphore per caller, kept alive while it or one of its permits is held. Clones share state.
 #[derive(Debug, Clone)]
 pub struct Turns<K>(Arc<Mutex<BTreeMap<K, Weak<Semaphore>>>>);
 
@@ -23,7 +25,7 @@ impl<K> Default for Turns<K> {
 }
 
 impl<K: Ord> Turns<K> {
-    /// The caller's, which has `most` permits.
+    /// Returns the semaphore for `caller`, creating it with `most` permits if needed.
     pub fn of(&self, caller: K, most: usize) -> Arc<Semaphore> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if all.len() >= MANY && all.len() == all.len().next_power_of_two() {
@@ -38,8 +40,11 @@ impl<K: Ord> Turns<K> {
     }
 }
 
-/// The same answer, which keeps `turn` until all of it has been written to its connection, or nobody wants it any more. A
-/// server is done with a body before that: it queues what the other end has no room for (RFC 9113, section 5.2).
+/// Wraps a response body so that it holds `turn` until all its data has been written to the
+/// connection or discarded.
+///
+/// The server drops the body itself earlier, because it queues data that exceeds the peer's
+/// flow-control window (RFC 9113, section 5.2).
 pub fn holding<T: Send + Sync + 'static>(answer: Body, turn: T) -> Body {
     let turn = Arc::new(turn);
     let held = move |bytes| Bytes::from_owner(Held { bytes, _turn: Arc::clone(&turn) });
@@ -64,7 +69,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_turn_is_over_when_the_last_of_its_answer_has_gone() {
+    async fn permit_is_released_when_last_response_frame_is_dropped() {
         let turns = Turns::default();
         let take = |caller| turns.of(caller, 1).try_acquire_owned();
         let mut answer = holding(Body::new(Full::new(Bytes::from("all"))), take(1).unwrap());

@@ -1,5 +1,6 @@
-//! A node's messages, before they are decoded. Two bytes are an empty element of a list, which takes hundreds in memory: so the
-//! parts of each are counted first. And all of a node's calls of a kind have so many bytes together that are not dealt with yet.
+//! Limits on messages from nodes, enforced before decoding. An empty list element takes two bytes
+//! on the wire but hundreds in memory, so fields are counted first. Unprocessed bytes are also
+//! capped per node and RPC.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,17 +15,18 @@ use tonic::{Code, Status};
 
 use crate::method::Method;
 
-/// Whether it is compressed, and its length (gRPC over HTTP2, "Length-Prefixed-Message").
+/// Size of the compression flag and length prefix (gRPC over HTTP2, "Length-Prefixed-Message").
 const PREFIX: usize = 5;
-/// Bytes of one message, as tonic has it.
+/// Maximum size of one message in bytes, matching tonic's default.
 pub const LONGEST: u32 = 4 << 20;
-/// Bytes of all.
+/// Maximum total size of unprocessed messages in bytes.
 pub const ROOM: usize = 16 * LONGEST as usize;
 
-/// How many parts a message may have: texts, bytes and messages, down to a depth.
+/// Limits on a message's size and on its number of length-delimited fields, counted down to a given
+/// depth.
 #[derive(Debug, Clone, Copy)]
 pub struct Parts {
-    /// Bytes of all of them, [`ROOM`] at the most.
+    /// Maximum message size in bytes. Must not exceed [`ROOM`].
     pub longest: u32,
     /// Maximum number of length-delimited fields.
     pub most: usize,
@@ -32,10 +34,11 @@ pub struct Parts {
     pub depth: usize,
 }
 
-/// How long a message of so many bytes has to wait.
+/// Returns the rate limit delay for a message of the given size.
 pub type Pace = Box<dyn Fn(u32) -> Duration + Send>;
 
-/// The same body, in whole messages. Each takes of `room` until the next is asked for.
+/// Wraps a gRPC body so that it yields only complete messages within the limits. Each message holds
+/// permits from `room` until the next frame is polled.
 pub fn checked(body: Body, parts: Parts, room: Arc<Semaphore>, pace: Pace) -> Body {
     let messages = async_stream::try_stream! {
         let (mut pieces, mut buffer) = (BodyStream::new(body), BytesMut::new());
@@ -44,7 +47,7 @@ pub fn checked(body: Body, parts: Parts, room: Arc<Semaphore>, pace: Pace) -> Bo
             if let Some([_, length @ ..]) = buffer.first_chunk::<PREFIX>() {
                 let length = u32::from_be_bytes(*length);
                 if length > parts.longest {
-                    Err(Status::out_of_range(format!("a message has {} bytes at the most", parts.longest)))?;
+                    Err(Status::out_of_range(format!("message exceeds the limit of {} bytes", parts.longest)))?;
                 }
                 if taken.is_none() {
                     pause(pace(length)).await;
@@ -52,9 +55,10 @@ pub fn checked(body: Body, parts: Parts, room: Arc<Semaphore>, pace: Pace) -> Bo
                 }
                 if let Some(first) = whole_one(&buffer) {
                     if count(first, parts) > parts.most {
-                        Err(Status::out_of_range(format!("a message has {} parts at the most", parts.most)))?;
+                        Err(Status::out_of_range(format!("message exceeds the limit of {} fields", parts.most)))?;
                     }
-                    // Those that have come with it go with it: who gets many short frames ends the connection.
+                    // Batch the other buffered messages into this frame, because receivers close
+                    // connections that send many small frames.
                     let (mut whole, mut wait) = (PREFIX + first.len(), Duration::ZERO);
                     while let Some(next) = whole_one(&buffer[whole..])
                         && next.len() <= parts.longest as usize
@@ -64,7 +68,8 @@ pub fn checked(body: Body, parts: Parts, room: Arc<Semaphore>, pace: Pace) -> Bo
                     }
                     pause(wait).await;
                     let message = buffer.split_to(whole).freeze();
-                    // Else it would keep the room of the longest.
+                    // Reallocate so that the buffer does not keep the capacity of the largest
+                    // message.
                     buffer = BytesMut::from(&buffer[..]);
                     yield http_body::Frame::data(message);
                     taken = None;
@@ -77,14 +82,14 @@ pub fn checked(body: Body, parts: Parts, room: Arc<Semaphore>, pace: Pace) -> Bo
                     Err(trailers) => yield trailers,
                 },
                 None if buffer.is_empty() => break,
-                None => Err(Status::internal("the last message is not whole"))?,
+                None => Err(Status::internal("the last message is truncated"))?,
             }
         }
     };
     Body::new(StreamBody::new(messages.map(|frame: Result<_, Status>| frame)))
 }
 
-/// The first message of these bytes, when all of it is there.
+/// Returns the first message in `bytes` if it is complete.
 fn whole_one(bytes: &[u8]) -> Option<&[u8]> {
     let ([_, length @ ..], rest) = bytes.split_first_chunk::<PREFIX>()?;
     rest.get(..u32::from_be_bytes(*length) as usize)
@@ -96,7 +101,8 @@ async fn pause(time: Duration) {
     }
 }
 
-/// What a node answers to a call at `path` that is passed on to it: whoever has asked decodes it, and trusts this node.
+/// Applies decode limits to another node's response to a proxied call at `path`. This protects the
+/// client, which trusts the proxying node.
 #[must_use]
 pub fn checked_answer(path: &str, answer: Body) -> Body {
     let limit = Method::lookup(path).ok().and_then(|method| method.field_limit);
@@ -104,11 +110,11 @@ pub fn checked_answer(path: &str, answer: Body) -> Body {
     let parts = Parts { longest: ROOM as u32, most, depth };
     let answer =
         checked(answer, parts, Arc::new(Semaphore::new(ROOM)), Box::new(|_| Duration::ZERO));
-    // As an error it would be a connection that breaks, which says nothing.
+    // Report the error in trailers; a body error would only look like a broken connection.
     Body::new(StreamBody::new(BodyStream::new(answer).map(|frame| match frame {
         Err(refusal) if refusal.code() == Code::OutOfRange => {
             let mut trailers = http::HeaderMap::new();
-            Status::out_of_range(format!("that node answers too much: {}", refusal.message()))
+            Status::out_of_range(format!("the node's response is too large: {}", refusal.message()))
                 .add_header(&mut trailers)?;
             Ok(http_body::Frame::trailers(trailers))
         }
@@ -116,7 +122,8 @@ pub fn checked_answer(path: &str, answer: Body) -> Body {
     })))
 }
 
-/// Until there are too many. A text counts as far as it can be read as a message, which is hardly ever far.
+/// Counts length-delimited fields, stopping once the limit is exceeded. Strings are scanned as if
+/// they were messages, which rarely adds much.
 fn count(mut message: &[u8], Parts { longest, most, depth }: Parts) -> usize {
     let mut parts = 0;
     while depth > 0
@@ -148,7 +155,7 @@ mod tests {
 
     use super::*;
 
-    /// With a part that has so many empty ones.
+    /// Builds a framed message with one field that contains `parts` empty fields.
     fn message(parts: u8) -> Vec<u8> {
         [&[0, 0, 0, 0, 2 + 2 * parts, 0x0a, 2 * parts][..], &[0x12, 0].repeat(parts.into())]
             .concat()
@@ -165,7 +172,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_message_of_too_many_parts_is_not_passed_on() {
+    async fn rejects_request_with_too_many_fields() {
         let mut body =
             body([message(9), message(0), message(10)].concat(), &Arc::new(Semaphore::new(ROOM)));
         let together = body.frame().await.unwrap().unwrap().into_data().unwrap();
@@ -174,7 +181,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_of_too_many_parts_is_not_passed_on() {
+    async fn rejects_response_with_too_many_fields() {
         let answer = |path, parts: u32| {
             let message = [&[0][..], &(2 * parts).to_be_bytes(), &[0x0a, 0].repeat(parts as usize)];
             let status = async { Some(Ok(http::HeaderMap::new())) };
@@ -188,7 +195,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_message_waits_while_those_before_it_take_the_room() {
+    async fn message_waits_for_byte_budget() {
         let room = Arc::new(Semaphore::new(30));
         let [mut first, mut second] = [(); 2].map(|()| body(message(9), &room));
         assert!(first.frame().await.is_some() && second.frame().now_or_never().is_none());

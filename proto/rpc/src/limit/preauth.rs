@@ -1,10 +1,10 @@
-//! Places for those whom nobody knows yet. When there are too many, the oldest of whoever has most is given up:
-//! who wants all takes them from himself, and who comes from elsewhere finds one.
+//! Bounded slots for unauthenticated clients. When they are full, the oldest entry of the host with
+//! the most entries is evicted, so a flooding host only displaces itself.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
 
-/// Holders by their hosts, the oldest first.
+/// Slot holders with their hosts, oldest first.
 pub struct Places<T> {
     most: usize,
     taken: VecDeque<(IpAddr, T)>,
@@ -21,7 +21,7 @@ impl<T> Places<T> {
         self.taken.retain(|(_, holder)| !is_over(holder));
     }
 
-    /// Gives one more a place; returns who loses his by that.
+    /// Adds an entry and returns the entry that it evicts, if any.
     pub fn add(&mut self, address: IpAddr, holder: T) -> Option<T> {
         self.taken.push_back((host(address), holder));
         if self.taken.len() <= self.most {
@@ -35,7 +35,8 @@ impl<T> Places<T> {
     }
 }
 
-/// A host has all addresses of a /64 of IPv6 to itself, if it wants (RFC 4862, section 5.5), and any login all of the loopback.
+/// Groups addresses that one client can control: a whole IPv6 /64 (RFC 4862, section 5.5), or all
+/// loopback addresses.
 pub fn host(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         address if address.is_loopback() => Ipv6Addr::LOCALHOST.into(),
@@ -51,21 +52,21 @@ mod tests {
     const MOST: usize = 4;
 
     #[test]
-    fn who_has_most_loses_its_oldest() {
+    fn evicts_oldest_entry_of_busiest_host() {
         let [greedy, honest, late] = [1, 2, 3].map(|host| IpAddr::from([192, 0, 2, host]));
         let mut places = Places::new(MOST);
         assert_eq!(places.add(honest, 0), None);
         for number in 1..MOST {
             assert_eq!(places.add(greedy, number), None);
         }
-        assert_eq!(places.add(greedy, 10), Some(1), "its own, not the older one of the other");
+        assert_eq!(places.add(greedy, 10), Some(1), "the busiest host loses its own entry");
         assert_eq!(places.add(late, 11), Some(2));
         places.forget(|number| *number < 10);
         assert_eq!(places.taken.len(), 2);
     }
 
     #[test]
-    fn among_equals_the_oldest_goes_and_never_who_has_just_come() {
+    fn evicts_oldest_on_tie() {
         let mut places = Places::new(MOST);
         for number in 0..20 {
             let lost = places.add(IpAddr::from([192, 0, 2, number]), usize::from(number));
@@ -74,14 +75,14 @@ mod tests {
     }
 
     #[test]
-    fn many_addresses_of_one_network_are_one_host() {
+    fn groups_addresses_of_one_network() {
         let address = |text: &str| text.parse::<IpAddr>().unwrap();
         assert_eq!(host(address("127.0.0.1")), host(address("127.1.0.9")));
         let mut places = Places::new(MOST);
         assert_eq!(places.add(address("2001:db8::1"), 0), None);
         for number in 1..20 {
             let lost = places.add(address(&format!("2001:db8:0:1:{number:x}::")), number);
-            assert_ne!(lost, Some(0), "the other network's");
+            assert_ne!(lost, Some(0), "the other network's entry must be kept");
         }
     }
 }

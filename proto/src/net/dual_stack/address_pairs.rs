@@ -1,5 +1,5 @@
-//! Addresses that go together though they are at different places of their ranges: people write digits, and
-//! mean 10.1.0.16 and fd00:1::16.
+//! Explicit pairs of IPv4 and IPv6 addresses at different offsets. Users often match digits rather
+//! than values, as in 10.1.0.16 and fd00:1::16.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -11,21 +11,23 @@ use super::{DualStackError, asked, first, second};
 use crate::net::ip_range;
 use crate::v1::{AddressPair, NetworkSpec};
 
-/// The IPv4 addresses of a network whose IPv6 one is another than that at the same place. That one goes to the
-/// address that has lost its own to them: each still has one, and no two have the same.
+/// Overrides for a network's offset-based IPv4-to-IPv6 mapping. An IPv4 address displaced by an
+/// override gets the IPv6 address that the override freed, so the mapping stays one-to-one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pairs(BTreeMap<Ipv4Addr, Ipv6Addr>);
 
 impl Pairs {
-    /// Those that a network asks for.
+    /// Parses the address pairs in a network spec.
     ///
     /// # Errors
-    /// One is not of the network's ranges, or is of two pairs, or takes the gateway's.
+    ///
+    /// Returns an error if an address is outside its subnet, appears in two pairs, or is the IPv6
+    /// gateway.
     pub fn of(spec: &NetworkSpec) -> Result<Self, DualStackError> {
         let mut pairs = BTreeMap::new();
         let Some(one) = spec.pairs.first() else { return Ok(Self(pairs)) };
         let Some((subnet, subnet6)) = spec.subnet.parse::<Ipv4Net>().ok().zip(asked(spec)?) else {
-            return Err(refused(one, "the network's subnets are not given".to_owned()));
+            return Err(refused(one, "the network's subnets are not specified".to_owned()));
         };
         for pair in &spec.pairs {
             let wrong = |rule| refused(pair, rule);
@@ -34,42 +36,44 @@ impl Pairs {
             };
             let is_host = |one: &Ipv6Addr| subnet6.contains(one) && *one != subnet6.network();
             let Some(second) = pair.address6.parse().ok().filter(is_host) else {
-                return Err(wrong(format!("{} is no host's in {subnet6}", pair.address6)));
+                return Err(wrong(format!("{} is not a host address in {subnet6}", pair.address6)));
             };
             let mut others = pairs.iter().filter(|(other, _)| **other != first);
             if let Some((other, _)) = others.find(|(_, taken)| **taken == second) {
-                return Err(wrong(format!("{second} goes with {other}")));
+                return Err(wrong(format!("{second} is already paired with {other}")));
             }
             if let Some(other) = pairs.insert(first, second).filter(|other| *other != second) {
-                return Err(wrong(format!("{first} goes with {other}")));
+                return Err(wrong(format!("{first} is already paired with {other}")));
             }
         }
-        // The nodes answer there, whatever others would like to have.
+        // The nodes use the gateway address, so no pair may displace it.
         let gateway = ip_range::gateway(spec, subnet).filter(|own| !pairs.contains_key(own));
         let gateway6 = gateway.and_then(|gateway| second(subnet, subnet6, gateway));
         let taken = pairs.iter().find(|(_, taken)| Some(**taken) == gateway6);
         if let Some((address, taken)) = taken {
             let pair = AddressPair { address: address.to_string(), address6: taken.to_string() };
-            return Err(refused(&pair, format!("{taken} is the gateway's")));
+            return Err(refused(&pair, format!("{taken} is the gateway address")));
         }
         Ok(Self(pairs))
     }
 
-    /// As [`second`], with the pairs.
+    /// Maps an IPv4 address to its IPv6 address like [`second`], applying the overrides.
     #[must_use]
     pub fn second(&self, subnet: Ipv4Net, subnet6: Ipv6Net, address: Ipv4Addr) -> Option<Ipv6Addr> {
         if let Some(own) = self.0.get(&address) {
             return Some(*own);
         }
         let mut found = second(subnet, subnet6, address)?;
-        // What somebody else has leaves that one's own free, unless it is of a pair in its turn.
+        // If a pair has claimed this address, use the address that the pair freed, which may itself
+        // be claimed.
         while let Some((taker, _)) = self.0.iter().find(|(_, taken)| **taken == found) {
             found = second(subnet, subnet6, *taker)?;
         }
         Some(found)
     }
 
-    /// As [`first`], with the pairs: the inverse of [`Self::second`].
+    /// Maps an IPv6 address to its IPv4 address, applying the overrides. This is the inverse of
+    /// [`Self::second`].
     #[must_use]
     pub fn first(&self, subnet: Ipv4Net, subnet6: Ipv6Net, address: Ipv6Addr) -> Option<Ipv4Addr> {
         if let Some((own, _)) = self.0.iter().find(|(_, second)| **second == address) {
@@ -82,7 +86,7 @@ impl Pairs {
         Some(found)
     }
 
-    /// All IPv4 addresses that have another IPv6 one than without pairs.
+    /// Returns the IPv4 addresses whose mapping is affected by the overrides.
     #[must_use]
     pub fn moved(&self, subnet: Ipv4Net, subnet6: Ipv6Net) -> Vec<Ipv4Addr> {
         let losers = self.0.values().filter_map(|second| first(subnet, subnet6, *second));
@@ -95,7 +99,8 @@ fn refused(pair: &AddressPair, rule: String) -> DualStackError {
     DualStackError::Pair { address, address6, rule }
 }
 
-/// What a network has to know for two addresses to go together; nothing when they do.
+/// Returns the override needed to pair two addresses, or `None` if they are already at the same
+/// offset.
 #[must_use]
 pub fn pair(
     subnet: Ipv4Net,
@@ -129,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn every_address_still_has_one_of_its_own() {
+    fn mapping_stays_one_to_one() {
         let (subnet, subnet6) = ("10.1.0.0/26".parse().unwrap(), "fd00:1::/64".parse().unwrap());
         for pairs in [
             &[][..],
@@ -145,7 +150,7 @@ mod tests {
             let moved = read.moved(subnet, subnet6);
             for address in subnet.hosts() {
                 let own = read.second(subnet, subnet6, address).unwrap();
-                assert!(seen.insert(own), "{pairs:?}: {own} is given twice");
+                assert!(seen.insert(own), "{pairs:?}: {own} is assigned twice");
                 assert_eq!(read.first(subnet, subnet6, own), Some(address), "{pairs:?}: {own}");
                 let is_moved = second(subnet, subnet6, address) != Some(own);
                 assert!(!is_moved || moved.contains(&address), "{pairs:?}: {address}");
@@ -157,32 +162,32 @@ mod tests {
         }
         let read = Pairs::of(&spec(&[("10.1.0.2", "fd00:1::ffff")])).unwrap();
         let nobodys = read.first(subnet, subnet6, "fd00:1::2".parse().unwrap());
-        assert_eq!(nobodys, None, "nobody has lost one to it");
+        assert_eq!(nobodys, None, "no address was displaced, so the freed address is unused");
     }
 
     #[test]
-    fn a_pair_that_can_not_be_is_refused() {
+    fn rejects_invalid_pairs() {
         for (pairs, words) in [
             (&[("10.2.0.1", "fd00:1::5")][..], "10.2.0.1 is not in 10.1.0.0/26"),
-            (&[("10.1.0.1", "fd00:2::5")], "fd00:2::5 is no host's in fd00:1::/64"),
-            (&[("10.1.0.1", "fd00:1::")], "fd00:1:: is no host's"),
-            (&[("10.1.0.9", "fd00:1::1")], "fd00:1::1 is the gateway's"),
+            (&[("10.1.0.1", "fd00:2::5")], "fd00:2::5 is not a host address in fd00:1::/64"),
+            (&[("10.1.0.1", "fd00:1::")], "fd00:1:: is not a host address"),
+            (&[("10.1.0.9", "fd00:1::1")], "fd00:1::1 is the gateway address"),
             (
                 &[("10.1.0.1", "fd00:1::5"), ("10.1.0.2", "fd00:1::5")],
-                "fd00:1::5 goes with 10.1.0.1",
+                "fd00:1::5 is already paired with 10.1.0.1",
             ),
             (
                 &[("10.1.0.1", "fd00:1::5"), ("10.1.0.1", "fd00:1::6")],
-                "10.1.0.1 goes with fd00:1::5",
+                "10.1.0.1 is already paired with fd00:1::5",
             ),
         ] {
             let error = Pairs::of(&spec(pairs)).unwrap_err().to_string();
             assert!(error.contains(words), "{error}");
         }
-        // One that has another by now has left that one free.
+        // Remapping the gateway frees its default IPv6 address.
         let moved = spec(&[("10.1.0.1", "fd00:1::5"), ("10.1.0.9", "fd00:1::1")]);
         assert!(Pairs::of(&moved).is_ok());
         let without = NetworkSpec { subnet: String::new(), ..spec(&[("10.1.0.1", "fd00:1::5")]) };
-        assert!(Pairs::of(&without).unwrap_err().to_string().contains("not given"));
+        assert!(Pairs::of(&without).unwrap_err().to_string().contains("not specified"));
     }
 }

@@ -1,7 +1,9 @@
-//! What steps have made, passed on from node to node by registries: images that say which steps their layers are of.
+//! Imports and exports the build cache through registries, as images that map steps to their
+//! layers.
 //!
-//! `type=inline` says it in the image that is built, as BuildKit's does, in words of our own; `type=registry` makes an
-//! image of nothing else, which has the layers of all steps. Either is read by `--cache-from`.
+//! `type=inline` embeds the records in the built image, like BuildKit but in Shoal's own format.
+//! `type=registry` pushes a dedicated image with the layers of all steps. `--cache-from` reads
+//! both.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -25,41 +27,41 @@ use crate::registry::Logins;
 use crate::store::assemble::{Documents, configuration_for};
 use crate::store::{ImageStore, Inner, Lease, Made};
 
-/// Where an image's configuration has it.
+/// The image config key that holds the cache records.
 const KEY: &str = "shoal.build.steps";
 
-/// A step, and what it is found by.
+/// A step result and its cache keys.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(in crate::build) struct Told {
     pub(in crate::build) keys: Vec<Digest>,
     pub(in crate::build) made: Made,
 }
 
-/// All steps of a build whose results are known.
+/// The cache records collected during a build.
 pub(in crate::build) type Steps = Arc<Mutex<Vec<Told>>>;
 
-/// What cache images say that steps have made. Nobody can check that, so it counts only for the build that names them:
-/// all others would trust whoever has written them.
+/// Step results imported from cache images. They cannot be verified, so only the importing build
+/// uses them. This prevents cache poisoning of other builds.
 #[derive(Default)]
 pub(in crate::build) struct Imported {
     made: BTreeMap<Digest, Arc<Made>>,
     about: BTreeSet<Digest>,
-    /// Keep their layers.
+    /// Leases that protect the imported layers from garbage collection.
     leases: Vec<Lease>,
 }
 
 impl Imported {
-    /// What the first of the keys leads to that is known.
+    /// Returns the result for the first key that has one.
     pub(in crate::build) fn find(&self, keys: &[Digest]) -> Option<Made> {
         keys.iter().find_map(|key| self.made.get(key).map(|made| Made::clone(made)))
     }
 
-    /// Whether there is a step that does the same, on whatever.
+    /// Returns whether this operation was imported for any inputs.
     pub(in crate::build) fn knows_step(&self, about: &Digest) -> bool {
         self.about.contains(about)
     }
 
-    /// What was there before counts first.
+    /// Adds the records of a cache image. Existing entries take precedence.
     fn add(&mut self, (steps, lease): (Vec<Told>, Lease)) {
         for Told { keys, made } in steps {
             self.about.insert(made.about.clone());
@@ -72,7 +74,7 @@ impl Imported {
     }
 }
 
-/// With whom.
+/// The remote cache sources and destinations of a build.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::build) struct Exchange {
     from: Vec<Reference>,
@@ -80,16 +82,16 @@ pub(in crate::build) struct Exchange {
     inline: bool,
 }
 
-/// Where the results of steps are sent.
+/// A `--cache-to` destination.
 #[derive(Debug, PartialEq, Eq)]
 struct Target {
     name: Reference,
-    /// What is built counts without it as well (`ignore-error=true`).
+    /// Whether an export failure is only a warning (`ignore-error=true`).
     is_optional: bool,
 }
 
 impl Exchange {
-    /// Reads `--cache-from` and `--cache-to`.
+    /// Parses `--cache-from` and `--cache-to`.
     pub(in crate::build) fn read(spec: &BuildSpec) -> Result<Self, BuildError> {
         let mut exchange = Self { inline: builtin_args::is_inline(spec), ..Self::default() };
         for text in &spec.cache_from {
@@ -98,7 +100,7 @@ impl Exchange {
                     exchange.from.push(name);
                 }
                 _ => {
-                    return Err(refused("--cache-from", text, "type=registry,ref=NAME, or a name"));
+                    return Err(refused("--cache-from", text, "type=registry,ref=NAME or an image name"));
                 }
             }
         }
@@ -117,7 +119,7 @@ impl Exchange {
         Ok(exchange)
     }
 
-    /// Takes in what others have made. Without it there is more to do, and nothing is wrong.
+    /// Pulls and loads the `--cache-from` images. Failures are reported as warnings.
     pub(in crate::build) async fn import(
         &self,
         store: &ImageStore,
@@ -144,7 +146,7 @@ impl Exchange {
         imported
     }
 
-    /// Says in an image which steps its layers are of.
+    /// Embeds the cache records for the image's layers in its config, if inline caching is enabled.
     pub(in crate::build) fn add_inline(&self, image: &mut Finished, told: &Steps) {
         if !self.inline {
             return;
@@ -160,7 +162,7 @@ impl Exchange {
         }
     }
 
-    /// Sends registries the results of all steps.
+    /// Pushes the results of all steps to the `--cache-to` registries.
     pub(in crate::build) async fn export(
         &self,
         store: &ImageStore,
@@ -187,7 +189,7 @@ impl Exchange {
     }
 }
 
-/// In an order that does not depend on which stage was first.
+/// Returns the records sorted and deduplicated, so that the order does not depend on stage timing.
 fn all(told: &Steps) -> Vec<Told> {
     let mut all = told.lock().unwrap_or_else(PoisonError::into_inner).clone();
     all.sort_by(|a, b| a.keys.cmp(&b.keys));
@@ -195,7 +197,7 @@ fn all(told: &Steps) -> Vec<Told> {
     all
 }
 
-/// `NAME`, or `type=TYPE,ref=NAME`.
+/// A parsed cache option: `NAME` or `type=TYPE,ref=NAME`.
 struct Entry<'a> {
     kind: &'a str,
     name: Option<Reference>,
@@ -213,10 +215,10 @@ impl<'a> Entry<'a> {
                 "type" => kind = value,
                 "ref" => name = Some(value),
                 "ignore-error" => is_optional = value == "true",
-                // BuildKit's, for what is done here in one way: all steps, compressed with gzip.
+                // Accepted for BuildKit compatibility. Shoal always exports all steps with gzip.
                 "mode" | "compression" | "compression-level" | "force-compression"
                 | "oci-mediatypes" | "image-manifest" => {}
-                _ => return Err(BuildError::Request(format!("{text:?}: {key:?} is unknown"))),
+                _ => return Err(BuildError::Request(format!("invalid cache option {text:?}: unknown key {key:?}"))),
             }
         }
         let name = name.map(str::parse).transpose().map_err(ImageError::from)?;
@@ -225,10 +227,11 @@ impl<'a> Entry<'a> {
 }
 
 fn refused(option: &str, text: &str, want: &str) -> BuildError {
-    BuildError::Request(format!("{option} {text:?} is not supported: want {want}"))
+    BuildError::Request(format!("{option} {text:?} is not supported: expected {want}"))
 }
 
-/// The steps that an image tells of, with what keeps their layers. Those are its own: it has no say in others.
+/// Reads the cache records of an image and leases its layers. Records that refer to layers outside
+/// the image are dropped.
 fn read(store: &Arc<Inner>, image: &Image) -> Result<(Vec<Told>, Lease), ImageError> {
     let lease = Lease::new(store, image.layers.clone());
     let config: Map<String, Value> =
@@ -239,7 +242,7 @@ fn read(store: &Arc<Inner>, image: &Image) -> Result<(Vec<Told>, Lease), ImageEr
     Ok((steps, lease))
 }
 
-/// Makes an image of the steps' layers, to be pushed.
+/// Stores the steps' layers as a cache image that can be pushed.
 fn keep(store: &Arc<Inner>, mut steps: Vec<Told>, name: &Reference) -> Result<(), ImageError> {
     let mut layers = Vec::new();
     steps.retain(|step| match &step.made.layer {
@@ -278,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn caches_are_images_and_others_are_refused() {
+    fn accepts_only_registry_and_inline_caches() {
         let name: Reference = "registry.lan/cache:1".parse().unwrap();
         let both = parse(
             &["registry.lan/cache:1", "type=registry,ref=registry.lan/cache:1"],
@@ -298,7 +301,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_image_has_a_say_in_its_own_layers_alone() {
+    async fn cache_image_can_only_refer_to_its_own_layers() {
         let dir = tempfile::tempdir().unwrap();
         let store = ImageStore::open(dir.path(), RegistryConfig::default()).await.unwrap();
         let digests =
@@ -335,6 +338,6 @@ mod tests {
         let found = imported.find(&[second.clone(), first.clone()]).unwrap();
         assert_eq!(found.layer, Some(own));
         assert!(imported.knows_step(&first) && !imported.knows_step(&second));
-        assert!(store.inner.find_step(&[first]).is_none(), "others would trust it");
+        assert!(store.inner.find_step(&[first]).is_none(), "imported records must not enter the shared cache");
     }
 }

@@ -1,5 +1,5 @@
-//! Steps under way, so that whoever has the same to do waits instead of doing it once more: stages often begin alike,
-//! and so do builds that run at the same time.
+//! Deduplicates identical steps that are in flight, so that one runs and the others wait for its
+//! result. Stages and concurrent builds often start with the same steps.
 
 use std::collections::BTreeMap;
 use std::sync::{self, Arc, PoisonError, Weak};
@@ -12,13 +12,14 @@ use crate::build::copy::layer::Done;
 use crate::oci::digest::Digest;
 use crate::task::cancel::{Stop, Stopped};
 
-/// Between two looks of a thread.
+/// Interval at which a blocking thread retries the lock.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// What has come of a step, once it has. Who holds the lock does it; when he gives up, or fails, the next one does.
+/// The result of a step, once available. The lock holder runs the step. If it fails or is
+/// cancelled, the next waiter takes over.
 pub(in crate::build) type Twin = Mutex<Option<Done>>;
 
-/// Those of all builds, by what they do and to which files.
+/// The in-flight steps of all builds, keyed by operation and inputs.
 #[derive(Default)]
 pub(crate) struct Twins(sync::Mutex<BTreeMap<Digest, Weak<Twin>>>);
 
@@ -35,12 +36,13 @@ impl Twins {
     }
 }
 
-/// Those of one build: their results are there for others as long as it is. From then on the cache has them.
+/// The steps of one build. Their results stay available to other builds until this build ends,
+/// after which the cache provides them.
 #[derive(Default)]
 pub(in crate::build) struct OwnTwins(sync::Mutex<BTreeMap<(Digest, bool), Arc<Twin>>>);
 
 impl OwnTwins {
-    /// `is_fresh`: no other build's result will do.
+    /// Returns the entry for `step`. If `is_fresh` is set, it is not shared with other builds.
     pub(in crate::build) fn of(&self, step: Digest, is_fresh: bool, all: &Twins) -> Arc<Twin> {
         let mut own = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let twin = own.entry((step, is_fresh));
@@ -50,7 +52,7 @@ impl OwnTwins {
     }
 }
 
-/// Waits for a lock on a thread, whose work may not be wanted any more.
+/// Locks `twin` from a blocking thread, polling so that the wait can be cancelled.
 pub(in crate::build) fn wait<'a>(
     twin: &'a Twin,
     stop: &Stop,

@@ -1,4 +1,4 @@
-//! What a layer of copied files depends on.
+//! Computes the cache key of a COPY or ADD layer.
 
 use std::collections::HashMap;
 use std::os::unix::ffi::OsStrExt;
@@ -12,12 +12,12 @@ use super::plan::{Content, Item, Plan};
 use crate::build::error::CopyError;
 
 impl Plan {
-    /// The hash of a file, by its number, after [`Self::key`].
+    /// Returns the hash of the item at index `number`. Only available after [`Self::key`].
     pub(in crate::build) fn sum(&self, number: usize) -> Option<&Sum> {
         self.sums.get()?.get(&number)
     }
 
-    /// What the layer depends on. Times don't count: the same files are the same, whenever they were written.
+    /// Computes the cache key from paths, modes, owners and contents. Timestamps are ignored.
     pub(in crate::build) fn key(&self, hashes: &Hashes) -> Result<Sum, CopyError> {
         let sums = self.sums(hashes)?;
         let sums = self.sums.get_or_init(|| sums);
@@ -31,7 +31,8 @@ impl Plan {
             let kind = item.kind.as_raw_mode();
             let numbers = [kind, item.mode, item.owner.0, item.owner.1];
             add(&numbers.map(u32::to_le_bytes).concat());
-            // With what it is: a text may read like a name, or like a hash.
+            // Tag the bytes with their kind so that inline text cannot collide with a path or a
+            // hash.
             let device = item.device.to_le_bytes();
             let (what, bytes): (&str, &[u8]) = match (&item.content, item.kind) {
                 (Content::Nothing, _) => ("nothing", &[]),
@@ -49,7 +50,7 @@ impl Plan {
         Ok(hasher.finalize().into())
     }
 
-    /// The hashes of all that there is to read, by their numbers; those that aren't known are read side by side.
+    /// Returns the content hashes by item index. Uncached items are hashed in parallel.
     fn sums(&self, hashes: &Hashes) -> Result<HashMap<usize, Sum>, CopyError> {
         let mut sums = HashMap::new();
         let mut unknown = Vec::new();
@@ -61,7 +62,7 @@ impl Plan {
                     None => unknown.push((number, item)),
                 },
                 FileType::Symlink => unknown.push((number, item)),
-                // Of a context's no attributes count.
+                // Xattrs of context directories are ignored.
                 FileType::Directory if self.origins[*origin].keeps_owners => {
                     unknown.push((number, item));
                 }

@@ -1,26 +1,26 @@
-//! `--chmod`: octal, or symbolic as chmod(1) has it.
+//! Parses and applies `--chmod` values in the octal or symbolic notation of chmod(1).
 
 use std::fmt;
 use std::str::FromStr;
 
-/// What becomes of a file's rights.
+/// A parsed `--chmod` value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::build) enum Chmod {
     Octal(u32),
-    /// One after another.
+    /// Symbolic changes, applied in order.
     Symbolic(Vec<Change>),
 }
 
-/// `u=rwX`: whose rights, `=`, `+` or `-`, and which.
+/// One symbolic mode change, such as `u=rwX`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::build) struct Change {
-    /// The bits of those whose rights are changed.
+    /// The mask of mode bits selected by `u`, `g`, `o` or `a`.
     who: u32,
     operator: char,
     rights: String,
 }
 
-/// A text that is neither.
+/// An error for a mode that is neither octal nor symbolic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::build) struct NoMode(String);
 
@@ -28,7 +28,7 @@ impl fmt::Display for NoMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{:?} are no rights: want them octal (0755) or as chmod has them (u=rwX,go=rX)",
+            "invalid file mode {:?}: expected octal (0755) or symbolic notation (u=rwX,go=rX)",
             self.0
         )
     }
@@ -72,7 +72,7 @@ impl FromStr for Chmod {
 }
 
 impl Chmod {
-    /// The rights that a file comes to have.
+    /// Returns `mode` with the changes applied.
     pub(in crate::build) fn apply(&self, mode: u32, is_folder: bool) -> u32 {
         let changes = match self {
             Self::Octal(mode) => return *mode,
@@ -84,9 +84,10 @@ impl Chmod {
                     'r' => 0o444,
                     'w' => 0o222,
                     'x' => 0o111,
-                    // Whoever may go into a folder, or run what somebody can run.
+                    // `X` applies only to directories and to files that already have an execute
+                    // bit.
                     'X' if is_folder || mode & 0o111 != 0 => 0o111,
-                    // Those of others that it has.
+                    // Copy the current permissions of another class.
                     'u' => ((mode >> 6) & 7) * 0o111,
                     'g' => ((mode >> 3) & 7) * 0o111,
                     'o' => (mode & 7) * 0o111,
@@ -109,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rights_change_as_chmod_changes_them() {
+    fn applies_modes_like_chmod() {
         for (text, from, is_folder, to) in [
             ("755", 0o600, false, 0o755),
             ("04711", 0o600, false, 0o4711),

@@ -1,11 +1,13 @@
-//! `--chown` by names, of the image's own users and groups; by BuildKit's rules.
+//! Resolves `--chown` names against the image's /etc/passwd and /etc/group, following BuildKit's
+//! rules.
 
 use std::io;
 use std::path::Path;
 
 use crate::build::layered_tree::Tree;
 
-/// The numbers of `USER[:GROUP]`. A user by name brings its group, a number is the group's as well.
+/// Resolves `USER[:GROUP]` to a UID and GID. The group defaults to a named user's primary group, or
+/// to the same number as a numeric UID.
 pub(in crate::build) fn find(text: &str, image: &Tree) -> io::Result<(u32, u32)> {
     let (user, group) = match text.split_once(':') {
         Some((user, group)) => (user, Some(group).filter(|group| !group.is_empty())),
@@ -55,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_the_images_and_numbers_are_taken_as_they_are() {
+    fn resolves_names_in_image_and_accepts_numeric_ids() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("etc")).unwrap();
         let passwd = "root:x:0:0:root:/root:/bin/sh\nweb:x:33:34::/var/www:/bin/false\n";

@@ -1,4 +1,4 @@
-//! Which files of a source are copied: not those that `.dockerignore` or `--exclude` leaves out.
+//! Filters copied files by `.dockerignore` and `--exclude` rules.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,16 +7,16 @@ use shoal_dockerfile::{Ignore, Matches};
 
 use crate::task::cancel::{Stop, Stopped};
 
-/// What becomes of a file or folder.
+/// Whether a file or directory is copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::build) enum Verdict {
     In,
     Out,
-    /// A folder that is left out, though something in it may be wanted.
+    /// An excluded directory that may contain re-included files.
     Within,
 }
 
-/// The rules as they are in one folder.
+/// The match state of all exclusion rules for one directory.
 #[derive(Debug, Clone, Default)]
 pub(in crate::build) struct Filter {
     rules: Vec<Rules>,
@@ -25,14 +25,14 @@ pub(in crate::build) struct Filter {
 #[derive(Debug, Clone)]
 struct Rules {
     ignore: Arc<Ignore>,
-    /// What its patterns begin from.
+    /// The directory that the patterns are relative to.
     top: PathBuf,
-    /// What they say of the folder.
+    /// The match result for the current directory.
     matches: Matches,
 }
 
 impl Filter {
-    /// Adds rules for all that is in a folder, and what they say about a path in it.
+    /// Adds rules rooted at `top` and evaluates them down to `path`.
     pub(in crate::build) fn add(
         &mut self,
         ignore: &Arc<Ignore>,
@@ -53,7 +53,8 @@ impl Filter {
         Ok(())
     }
 
-    /// What becomes of what is at a path in the folder, and the rules in it if it is one.
+    /// Evaluates a child of the current directory. Returns its verdict and, for a directory, the
+    /// filter for its contents.
     pub(in crate::build) fn see(&self, path: &Path, is_folder: bool) -> (Verdict, Self) {
         let mut inner = Self::default();
         let mut verdict = Verdict::In;
@@ -72,7 +73,7 @@ impl Filter {
         (verdict, inner)
     }
 
-    /// What the rules say of the folder itself that they are of.
+    /// Returns the verdict for the path that this filter was created for.
     pub(in crate::build) fn own(&self, path: &Path, is_folder: bool) -> Verdict {
         let own = self.rules.iter().map(|rules| {
             let below = path.strip_prefix(&rules.top).unwrap_or(path).to_string_lossy();

@@ -1,9 +1,9 @@
-//! Hashes of files, remembered by what the kernel changes when they do: a file that has its inode, size and times
-//! still has its content. No user can set the time of a change (`ctime`).
+//! Caches file hashes by device, inode, size, mtime and ctime. Users cannot set ctime, so a
+//! modified file misses the cache.
 //!
-//! That holds where the file system sees to it, also when a file is changed through a mapping; and even there a page
-//! that is still to be written to the disk can change once more without a sign. So a hash that was remembered saves the
-//! reading, and is never believed: what a layer gets of it is hashed itself (`write`).
+//! This requires a filesystem that also updates ctime on mmap writes, and even then a dirty page
+//! can change again unnoticed. A cached hash therefore only avoids reading a file: data copied into
+//! a layer is hashed again (see `write`).
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -21,10 +21,10 @@ use shoal_files::{Attributes, Folder, has_holes, next_data, tells_changes};
 
 use crate::task::cancel::Stop;
 
-/// Files of each of two generations: some 30 MB together.
+/// Maximum number of entries per generation. Both generations together use about 30 MB.
 const MOST: usize = 200_000;
-/// A change soon after another may have the same time: the kernel's clock for files goes by ticks, and other hosts'
-/// clocks differ.
+/// Minimum age of a ctime for the hash to be cached. File timestamps are coarse and clocks differ
+/// between hosts, so two quick changes can get the same ctime.
 const RECENT: Duration = Duration::from_secs(2);
 const PIECE: usize = 128 << 10;
 static ZEROS: [u8; PIECE] = [0; PIECE];
@@ -32,7 +32,7 @@ static ZEROS: [u8; PIECE] = [0; PIECE];
 /// SHA-256 of a file's content and attributes.
 pub(in crate::build) type Sum = [u8; 32];
 
-/// What tells a file, as it is, from all others and from what it was.
+/// Metadata that identifies one version of one file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(in crate::build) struct Identity {
     device: u64,
@@ -43,7 +43,7 @@ pub(in crate::build) struct Identity {
 }
 
 impl Identity {
-    #[allow(clippy::unnecessary_cast)] // they differ between machines
+    #[allow(clippy::unnecessary_cast)] // the stat field types vary by platform
     pub(in crate::build) fn of(stat: &Stat) -> Self {
         Self {
             device: stat.st_dev as u64,
@@ -54,12 +54,12 @@ impl Identity {
         }
     }
 
-    /// Device and inode: whose content it is, whatever that is.
+    /// Returns the device and inode.
     pub(in crate::build) fn file(&self) -> (u64, u64) {
         (self.device, self.inode)
     }
 
-    /// Whether a change from now on would show.
+    /// Returns whether the ctime is old enough that any further change would alter it.
     fn is_old(&self) -> bool {
         let (seconds, nanos) = self.changed;
         let changed = Duration::new(seconds.max(0).unsigned_abs(), nanos as u32);
@@ -68,7 +68,7 @@ impl Identity {
     }
 }
 
-/// Two generations: when the younger is full, the older goes.
+/// A file hash cache with two generations. When the young generation is full, it replaces the old.
 #[derive(Default)]
 pub(crate) struct Hashes {
     known: Mutex<(HashMap<Identity, Sum>, HashMap<Identity, Sum>)>,
@@ -86,7 +86,8 @@ impl Hashes {
         Some(sum)
     }
 
-    /// Reads a file. `attributes`: those count as well.
+    /// Hashes a file, including its xattrs if `attributes` is given, and caches the result if that
+    /// is safe.
     pub(in crate::build) fn read(
         &self,
         file: &File,
@@ -107,7 +108,7 @@ impl Hashes {
         Ok(sum)
     }
 
-    /// Remembers the hash of a file that nobody changes from now on.
+    /// Caches the hash of a file that is not being modified.
     pub(in crate::build) fn insert(&self, identity: Identity, sum: Sum) {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if known.0.len() >= MOST {
@@ -116,13 +117,13 @@ impl Hashes {
         known.0.insert(identity, sum);
     }
 
-    /// A file whose hash is known has got another name, which changes the time of its last change.
+    /// Re-keys a cached hash after a new hard link changed the file's ctime.
     pub(in crate::build) fn renew(&self, before: &Identity, identity: Identity, sum: Sum) {
         self.forget(before);
         self.insert(identity, sum);
     }
 
-    /// It was wrong: the file is read again the next time.
+    /// Removes a stale hash so that the file is read again.
     pub(in crate::build) fn forget(&self, identity: &Identity) {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         known.0.remove(identity);
@@ -130,19 +131,19 @@ impl Hashes {
     }
 }
 
-/// The hash of a file without its attributes, as it is now.
+/// Hashes a file's contents without xattrs, bypassing the cache.
 pub(in crate::build) fn of_content(file: &File, stop: &Stop) -> io::Result<Sum> {
     let mut hasher = Sha256::new();
     add_content(&mut hasher, file, stop)?;
     Ok(hasher.finalize().into())
 }
 
-/// The hash of where a link leads.
+/// Hashes a symlink target.
 pub(in crate::build) fn of_link(target: &Path) -> Sum {
     Sha256::digest(target.as_os_str().as_bytes()).into()
 }
 
-/// The hash of what a folder has besides its files.
+/// Hashes a directory's xattrs.
 pub(in crate::build) fn of_folder(
     folder: &Folder,
     attributes: Option<&mut Attributes>,
@@ -154,19 +155,20 @@ pub(in crate::build) fn of_folder(
     Ok(hasher.finalize().into())
 }
 
-/// Pieces with their places, without those that are zeros alone: holes and zeros are the same, and cost next to nothing.
+/// Hashes each non-zero chunk with its offset. Holes and explicit zeros therefore hash the same,
+/// and both are cheap.
 fn add_content(hasher: &mut Sha256, file: &File, stop: &Stop) -> io::Result<()> {
     let found = fstat(file)?;
     let size = u64::try_from(found.st_size).unwrap_or(0);
     let is_sparse = has_holes(&found);
-    // One more byte, so that a small file's end is seen at once.
+    // The extra byte lets the first iteration detect the end of a small file.
     let mut piece = vec![0; usize::try_from(size).map_or(PIECE, |size| PIECE.min(size + 1))];
     let mut at = 0;
     loop {
         stop.check().map_err(io::Error::other)?;
         if is_sparse {
             let next = next_data(file, at, size).start;
-            // Pieces begin where they do in a file without holes.
+            // Align chunks as they would be in a file without holes.
             at = (next - next % PIECE as u64).max(at);
         }
         let length = fill(file, &mut piece, at)?;
@@ -188,7 +190,7 @@ fn add_content(hasher: &mut Sha256, file: &File, stop: &Stop) -> io::Result<()> 
     Ok(())
 }
 
-/// Fills a piece but at the file's end.
+/// Reads until `piece` is full or the file ends.
 fn fill(file: &File, piece: &mut [u8], at: u64) -> io::Result<usize> {
     let mut length = 0;
     while length < piece.len() {
@@ -228,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_read_again_when_it_has_changed() {
+    fn rehashes_changed_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         let own = file(&path, "one");
@@ -236,7 +238,7 @@ mod tests {
         let hashes = Hashes::default();
         let read = |file: &File| hashes.read(file, None, &Stop::default()).unwrap();
         let first = read(&own);
-        assert_eq!(hashes.find(&identity(&own)), None, "a change soon after might not show");
+        assert_eq!(hashes.find(&identity(&own)), None, "recently changed files must not be cached");
         let memory = tempfile::tempdir_in("/dev/shm").ok();
         let mapped = memory.as_ref().map(|memory| file(&memory.path().join("file"), "one"));
         std::thread::sleep(RECENT + Duration::from_millis(100));
@@ -250,12 +252,12 @@ mod tests {
         let times = fs::metadata(&path).unwrap().modified().unwrap();
         fs::write(&path, "two").unwrap();
         own.set_modified(times).unwrap();
-        assert_eq!(hashes.find(&identity(&own)), None, "its old time does not hide it");
+        assert_eq!(hashes.find(&identity(&own)), None, "restoring the mtime must not hide a change");
         assert_ne!(read(&own), first);
     }
 
     #[test]
-    fn holes_are_zeros_and_cost_nothing() {
+    fn holes_hash_like_zeros() {
         let dir = tempfile::tempdir().unwrap();
         let sum = |file: &File| of_content(file, &Stop::default()).unwrap();
         let (holes, zeros) = (file(&dir.path().join("a"), ""), file(&dir.path().join("b"), ""));
@@ -271,13 +273,13 @@ mod tests {
         assert_ne!(sum(&holes), first);
         zeros.set_len(length as u64 + 1).unwrap();
         assert_ne!(sum(&zeros), first);
-        // Terabytes in no time.
+        // Hashing terabytes of holes must be fast.
         holes.set_len(3_000_000_000_000).unwrap();
         sum(&holes);
     }
 
     #[test]
-    fn who_stops_waits_for_no_file() {
+    fn hashing_can_be_cancelled() {
         let dir = tempfile::tempdir().unwrap();
         let stop = Stop::default();
         drop(stop.when_dropped());

@@ -1,4 +1,4 @@
-//! COPY and ADD: from what an instruction says to the plan of its layer.
+//! Turns a COPY or ADD instruction into a layer plan.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek};
@@ -20,55 +20,57 @@ use crate::layer::{Archive, decompress};
 use crate::store::Inner;
 use crate::task::cancel::Stop;
 
-/// Bytes of the paths that one source names: those of half a million files. Links can lead to the same ones again and again.
+/// Maximum bytes of paths that one source may match, about half a million files. Symlinks can make
+/// the same files match repeatedly.
 const ROOM: usize = 128 << 20;
 
-/// Archives, and addresses, of one ADD: each is a folder that is open until the layer is made.
+/// Maximum number of archives, and of URLs, per ADD. Each keeps a directory open until the layer is
+/// written.
 pub(in crate::build) const MOST_OPENED: usize = 1000;
 
-/// Bytes within which an archive has its first entry.
+/// Maximum bytes to decompress when checking whether a file is a tar archive.
 const BEGINNING: u64 = 16 << 20;
 
-/// Something to copy.
+/// One source argument of COPY or ADD.
 #[derive(Clone)]
 pub(in crate::build) struct Wanted {
     pub(in crate::build) from: Origin,
     pub(in crate::build) ignore: Arc<Ignore>,
-    /// A path or a pattern in it.
+    /// A path or pattern within the source tree.
     pub(in crate::build) path: String,
-    /// An archive is unpacked.
+    /// Whether archives are extracted.
     pub(in crate::build) unpacks: bool,
-    /// Keeps the origin where it is.
+    /// Keeps the source's backing storage alive.
     pub(in crate::build) _held: Option<Opened>,
 }
 
-/// All that an instruction copies.
+/// A resolved COPY or ADD instruction.
 #[derive(Clone)]
 pub(in crate::build) struct Put {
-    /// What it is copied to; none: whatever that is.
+    /// The destination image, or `None` if the layer is independent of its base.
     pub(in crate::build) image: Option<Tree>,
     pub(in crate::build) sources: Vec<Wanted>,
-    /// Files of the Dockerfile's: name and text.
+    /// Heredocs as `(name, contents)`.
     pub(in crate::build) texts: Vec<(String, String)>,
-    /// Absolute.
+    /// The absolute destination path.
     pub(in crate::build) destination: String,
     pub(in crate::build) manner: Manner,
     pub(in crate::build) exclude: Arc<Ignore>,
-    /// Folders of the sources are kept.
+    /// Whether to preserve the parent directories of the sources (`--parents`).
     pub(in crate::build) parents: bool,
-    /// For what has no time of its own: seconds since 1970.
+    /// The timestamp for entries that have no source mtime, in seconds since the Unix epoch.
     pub(in crate::build) now: i64,
 }
 
-/// A layer that is still to be made.
+/// A layer plan and the temporary files it refers to.
 pub(in crate::build) struct Planned {
     pub(in crate::build) plan: Plan,
-    /// What archives were unpacked to.
+    /// The directories into which archives were extracted.
     pub(in crate::build) held: Vec<Opened>,
 }
 
 impl Put {
-    /// All of a context, by itself.
+    /// Creates a request that copies a whole context into an independent layer.
     pub(in crate::build) fn all(context: Opened, now: SystemTime) -> Self {
         let now = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let ignore = Arc::clone(&context.ignore);
@@ -84,7 +86,7 @@ impl Put {
         }
     }
 
-    /// The layer, with what is in the archives.
+    /// Plans the layer, extracting archives as needed.
     pub(in crate::build) fn plan(&self, store: &Inner, stop: &Stop) -> Result<Planned, CopyError> {
         let mut plan = Plan::new(self.image.clone(), stop.clone(), self.now)?;
         let destination = Path::new(&self.destination);
@@ -105,7 +107,8 @@ impl Put {
                     }
                     continue;
                 }
-                // What is copied is not left out itself, unless it is a file.
+                // `--exclude` can match a source file itself, but only the contents of a source
+                // directory.
                 if !is_folder && self.exclude.ignores(&name.to_string_lossy()) {
                     continue;
                 }
@@ -118,7 +121,7 @@ impl Put {
                     plan.copy_with_parents(from, place, &pivot, destination, manner, filter)?;
                     continue;
                 }
-                // To open a device may do something.
+                // Only probe regular files, because opening a device can have side effects.
                 let is_regular = |found: &&Found| kind(&found.stat) == FileType::RegularFile;
                 let file = match place.found.as_ref().filter(is_regular) {
                     Some(found) if wanted.unpacks => archive(tree, found.layer, &place.path)?,
@@ -129,16 +132,17 @@ impl Put {
                     continue;
                 };
                 if held.len() == MOST_OPENED {
-                    let why = format!("an ADD unpacks {MOST_OPENED} archives at the most");
+                    let why = format!("ADD can extract at most {MOST_OPENED} archives");
                     return Err(CopyError::at(&place.path)(io::Error::other(why)));
                 }
                 let archive = unpack_file(store, stop, file, &place.path)?;
                 let root = archive.origin.tree.root().map_err(CopyError::at(&place.path))?;
                 let all = root.resolve(Path::new(""), &archive.origin.tree, true);
                 let all = all.map_err(CopyError::at(&place.path))?;
-                // It is unpacked in a folder, whatever its name ends in.
+                // The destination of an archive is always a directory, even without a trailing
+                // slash.
                 let folder = PathBuf::from(format!("{}/", self.destination));
-                // What is in it has its own rights.
+                // `--chmod` does not apply to extracted files.
                 let manner = Manner { chmod: None, ..self.manner.clone() };
                 plan.copy(&archive.origin, all, &name, &folder, &manner, Filter::default())?;
                 held.push(archive);
@@ -151,14 +155,15 @@ impl Put {
         Ok(Planned { plan, held })
     }
 
-    /// All that a source names, each with the folder from which on its own are kept (`--parents`): that is what stands
-    /// before `/./`.
+    /// Returns the matches of a source, each with its `--parents` pivot: the directory before
+    /// `/./`.
     fn sources(&self, wanted: &Wanted, stop: &Stop) -> Result<Vec<(PathBuf, Source)>, CopyError> {
         let (tree, root) = (&wanted.from.tree, Path::new(""));
         let memory = &mut Memory::new(ROOM);
         let Some((pivot, rest)) = wanted.path.split_once("/./").filter(|_| self.parents) else {
             let mut find = |path| find(tree, root, path, self.parents, memory, stop);
-            // Dockerfile reference, "COPY, Source": `../a` means `a`. Where there is none, it is told as it was written.
+            // `../a` means `a` (Dockerfile reference, "COPY, Source"). If that fails, retry so that
+            // the error shows the original path.
             let found = match wanted.path.trim_start_matches("../") {
                 within if within == wanted.path => find(within)?,
                 within => find(within).or_else(|_| find(&wanted.path))?,
@@ -171,7 +176,7 @@ impl Put {
         for source in find(tree, root, pivot, false, memory, stop)? {
             stop.check().map_err(|_| CopyError::Stopped)?;
             let place = source.open(tree)?;
-            // Not everything that a pattern leads to has it.
+            // With a wildcard pivot, not every match has to contain the rest of the path.
             match find(tree, &place.path, rest, true, memory, stop) {
                 _ if is_pattern && place.dir.is_none() => {}
                 Err(CopyError::Missing(_)) if is_pattern => {}
@@ -191,7 +196,7 @@ fn clean(path: &str) -> PathBuf {
     path.split('/').filter(|part| !matches!(*part, "" | ".")).collect()
 }
 
-/// What is in an archive, with its owners.
+/// Extracts an archive into a source tree that preserves ownership.
 fn unpack_file(store: &Inner, stop: &Stop, file: File, path: &Path) -> Result<Opened, CopyError> {
     let mut opened = extract(store, file, stop).map_err(CopyError::at(path))?;
     opened.origin.keeps_owners = true;
@@ -199,7 +204,7 @@ fn unpack_file(store: &Inner, stop: &Stop, file: File, path: &Path) -> Result<Op
     Ok(opened)
 }
 
-/// A file, if it is a tar archive.
+/// Opens a file and returns it if it is a tar archive, compressed or not.
 pub(in crate::build) fn archive(
     tree: &Tree,
     layer: usize,
@@ -217,7 +222,7 @@ pub(in crate::build) fn archive(
     Ok(is_one.then_some(file))
 }
 
-/// A folder of the store's as something to copy from.
+/// Creates a source that covers all of `opened`.
 pub(in crate::build) fn all_of(opened: Opened) -> Wanted {
     Wanted {
         from: opened.origin.clone(),

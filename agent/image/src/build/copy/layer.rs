@@ -1,4 +1,5 @@
-//! Makes the layer of copied files, or finds it: all on one thread, from the plan to the layer in the store.
+//! Builds a COPY, ADD or WORKDIR layer or finds it in the cache. Everything from planning to
+//! storing runs on one blocking thread.
 
 use std::path::Path;
 use std::sync::{Arc, PoisonError};
@@ -22,45 +23,45 @@ use crate::oci::digest::Digest;
 use crate::store::{Inner, Made};
 use crate::task::cancel::Stop;
 
-/// Files that a layer has by a further name.
+/// Maximum number of files that a layer shares with its previous version through hard links.
 const MOST_SHARED: usize = 100_000;
 
-/// What has come of a step.
+/// The outcome of a build step.
 #[derive(Clone)]
 pub(in crate::build) struct Done {
-    /// None when it has changed nothing.
+    /// The new layer, or `None` if the step changed nothing.
     pub(in crate::build) layer: Option<Arc<Layer>>,
     pub(in crate::build) created: SystemTime,
-    /// Somebody else has done it.
+    /// Whether the result came from the cache or from an identical concurrent step.
     pub(in crate::build) is_cached: bool,
-    /// The cache has it, so that nobody need remember it.
+    /// Whether the result is already recorded in the build cache.
     pub(in crate::build) is_kept: bool,
 }
 
-/// How layers are laid.
+/// Builds the layer for one COPY, ADD or WORKDIR step.
 #[derive(Clone)]
 pub(in crate::build) struct Mason {
     pub(in crate::build) store: Arc<Inner>,
     pub(in crate::build) stop: Stop,
-    /// Of all that is made, in seconds since 1970.
+    /// `SOURCE_DATE_EPOCH`, in seconds since the Unix epoch.
     pub(in crate::build) epoch: Option<i64>,
     pub(in crate::build) created: SystemTime,
-    /// What is known counts for nothing.
+    /// Whether cached results are ignored.
     pub(in crate::build) is_fresh: bool,
-    /// By which the result is found.
+    /// The cache keys of the step.
     pub(in crate::build) keys: Vec<Digest>,
     pub(in crate::build) told: Steps,
-    /// What this build's cache images say.
+    /// Results imported with `--cache-from`.
     pub(in crate::build) imported: Arc<Imported>,
     pub(in crate::build) twins: Arc<OwnTwins>,
     pub(in crate::build) shared: Arc<SharedState>,
     pub(in crate::build) hashing: Arc<Semaphore>,
-    /// The instruction, whatever it does it to.
+    /// The digest of the instruction, independent of its inputs.
     pub(in crate::build) about: Digest,
 }
 
 impl Mason {
-    /// What was made by one of the keys, with its layer.
+    /// Looks up the step's keys in the local and imported caches.
     pub(in crate::build) fn find(&self) -> Option<Done> {
         if self.is_fresh || self.keys.is_empty() {
             return None;
@@ -69,7 +70,7 @@ impl Mason {
         let made = made.or_else(|| self.imported.find(&self.keys))?;
         let Made { layer, created, .. } = made.clone();
         let layer = match layer {
-            // It may just have gone.
+            // The layer may just have been garbage collected.
             Some(layer) => Some(Layer::known(&self.store, &layer)?),
             None => None,
         };
@@ -78,13 +79,14 @@ impl Mason {
         Some(Done { layer, created, is_cached: true, is_kept: true })
     }
 
-    /// COPY and ADD. An archive is known by what is in it, once that is out of everybody's reach.
+    /// Builds the layer for COPY or ADD. Archives are keyed by their contents after extraction to a
+    /// private directory.
     pub(in crate::build) fn put(self, put: &Put) -> Result<(Done, Self), CopyError> {
         let planned = put.plan(&self.store, &self.stop)?;
         self.lay(planned.plan, planned.held)
     }
 
-    /// A folder of a user's, by his name in the image.
+    /// Builds a layer that creates the directory `path`, owned by the image's user `user`.
     pub(in crate::build) fn folder(
         self,
         image: &Files,
@@ -95,7 +97,7 @@ impl Mason {
         let tree = image.tree(&self.store)?;
         let place = tree.root().and_then(|root| root.resolve(path, &tree, true));
         let owner = match place.is_ok_and(|place| place.dir.is_some()) {
-            // Nothing is made, so the user need not be there yet.
+            // The directory exists, so the user does not have to exist yet.
             true => (0, 0),
             false => chown::find(user, &tree).map_err(CopyError::at(path))?,
         };

@@ -1,4 +1,5 @@
-//! What has `--link` stands on nothing that is there: it begins with its stage, whatever the commands before it take.
+//! Starts `COPY --link` and `ADD --link` steps as soon as their stage starts, because they do not
+//! depend on earlier layers.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +11,15 @@ use crate::build::error::BuildError;
 use crate::build::solve::stage::{Work, is_step};
 use crate::oci::manifest::MAX_LAYERS;
 
-/// Bytes that a step takes which has begun, besides its variables and settings; roughly.
+/// Estimated memory in bytes for a started step, excluding its variables and config.
 const BEGUN: usize = 8 << 10;
 
-/// The result of a step that has begun before its turn.
+/// The pending result of a step that was started early.
 pub(in crate::build) type Coming = oneshot::Receiver<Done>;
 
 impl<'a> Work<'a> {
-    /// Returns the results by the instructions' numbers, and the work that they come of.
+    /// Prepares the steps that can start early. Returns their pending results by instruction index,
+    /// and the futures that produce them.
     pub(in crate::build) fn begin_early<'i>(
         &self,
         all: &[&'i Instruction],
@@ -29,7 +31,7 @@ impl<'a> Work<'a> {
         };
         let (mut state, mut names) = (self.state.clone(), self.names.clone());
         for (number, &instruction) in all[..=last].iter().enumerate() {
-            // What is wrong with it is told when its turn comes.
+            // Errors are reported when the instruction is reached in order.
             if state.apply(instruction).is_err() || coming.len() >= MAX_LAYERS {
                 break;
             }
@@ -40,7 +42,8 @@ impl<'a> Work<'a> {
             if !stands_alone(instruction, &state) {
                 continue;
             }
-            // Each has a copy of its own. Those that there is no room for wait for their turn.
+            // Each step copies the stage state. Once the memory budget is exhausted, the remaining
+            // steps run in order.
             if state.count(BEGUN, &instruction.place).is_err() {
                 break;
             }
@@ -48,7 +51,7 @@ impl<'a> Work<'a> {
             coming.insert(number, done);
             let own = self.bare(state.clone());
             work.push(async move {
-                // Who does not ask for it any more has failed himself.
+                // The receiver is only dropped if the stage has already failed.
                 let _ = sender.send(own.step(instruction, name).await?);
                 Ok::<_, BuildError>(())
             });
@@ -57,7 +60,7 @@ impl<'a> Work<'a> {
     }
 }
 
-/// What an instruction copies with `--link`.
+/// Returns the arguments of a COPY or ADD that uses `--link`.
 fn linked(instruction: &Instruction) -> Option<&Files> {
     let files = match &instruction.kind {
         Kind::Copy(copy) => &copy.files,
@@ -67,7 +70,8 @@ fn linked(instruction: &Instruction) -> Option<&Files> {
     files.link.then_some(files)
 }
 
-/// Whether an instruction needs nothing of the files that are there, as names of owners do.
+/// Returns whether the instruction is independent of earlier layers. `--chown` with a user or group
+/// name is not.
 fn stands_alone(instruction: &Instruction, state: &StageState) -> bool {
     let Some(files) = linked(instruction) else { return false };
     let is_number = |part: &str| part.is_empty() || part.parse::<u32>().is_ok();

@@ -1,8 +1,9 @@
-//! What a COPY or an ADD puts into its layer. It is decided first, from what is to be copied and what is at its
-//! destination, and done afterwards: the decision is all that the layer depends on, so it is the step's key, and a
-//! base that has changed elsewhere makes no difference.
+//! The plan of a COPY or ADD layer. It is computed from the sources and the destination before
+//! anything is written. The plan fully determines the layer, so it serves as the cache key, and
+//! unrelated changes to the base do not invalidate it.
 //!
-//! Here is what can stand where; `copy` fills a plan, `key` gives its key, and `write` makes the layer.
+//! This module defines the plan and its overwrite rules. `copy` fills it, `cache_key` hashes it and
+//! `write` creates the layer.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, HashSet, btree_map};
@@ -21,38 +22,39 @@ use crate::build::error::CopyError;
 use crate::build::layered_tree::{Dir, Found, Place, Tree};
 use crate::task::cancel::Stop;
 
-/// Bytes that a plan may take: that of some two million files.
+/// Maximum memory for a plan in bytes, enough for about two million files.
 const ROOM: usize = 1 << 30;
-/// Of folders that nobody has said anything about.
+/// Default mode of implicitly created directories.
 const FOLDER: u32 = 0o755;
-/// What folders can have by `--chmod`.
+/// The `--chmod` bits that apply to implicitly created directories.
 const PERMISSIONS: u32 = 0o777;
 
-/// How all files of a step are copied.
+/// Ownership and mode overrides for all files of a step.
 #[derive(Debug, Clone, Default)]
 pub(in crate::build) struct Manner {
-    /// `--chown`; none: the sources' own.
+    /// The UID and GID from `--chown`, if specified.
     pub(in crate::build) owner: Option<(u32, u32)>,
     pub(in crate::build) chmod: Option<Chmod>,
 }
 
-/// Where files come from.
+/// A file tree to copy from.
 #[derive(Clone)]
 pub(in crate::build) struct Origin {
     pub(in crate::build) tree: Tree,
-    /// Owners and attributes are the image's business, not the host's that has a context.
+    /// Whether to preserve owners and xattrs. True for images and false for build contexts.
     pub(in crate::build) keeps_owners: bool,
-    /// Whatever is in the way goes, as for an archive that is unpacked; only folders are joined.
+    /// Whether entries replace existing entries of any type, as when extracting an archive.
+    /// Directories are merged.
     pub(in crate::build) replaces: bool,
 }
 
-/// One thing of the layer's.
+/// An entry of the planned layer.
 #[derive(Debug, Clone)]
 pub(in crate::build) struct Item {
     pub(in crate::build) kind: FileType,
     pub(in crate::build) mode: u32,
     pub(in crate::build) owner: (u32, u32),
-    /// Seconds and nanoseconds.
+    /// The modification time as seconds and nanoseconds.
     pub(in crate::build) modified: (i64, i64),
     pub(in crate::build) device: u64,
     pub(in crate::build) size: u64,
@@ -61,36 +63,37 @@ pub(in crate::build) struct Item {
 
 #[derive(Debug, Clone)]
 pub(in crate::build) enum Content {
-    /// A folder that only has to be there.
+    /// An implicitly created directory.
     Nothing,
-    /// As something of an origin's.
+    /// A copy of an entry in a source tree.
     Of { origin: usize, layer: usize, path: PathBuf, identity: Identity },
-    /// Another name of a file of this layer's, which comes before it ([`Plan::link`]).
+    /// A hard link to an earlier entry of this layer (see [`Plan::link`]).
     Name(PathBuf),
-    /// A text of the Dockerfile's.
+    /// Inline contents, such as a heredoc.
     Text(Arc<[u8]>),
 }
 
-/// A layer that is still to be made.
+/// The contents of a layer that has not been written yet.
 pub(in crate::build) struct Plan {
-    /// By path from the root; folders come before what is in them.
+    /// The entries by relative path. Directories sort before their contents.
     pub(in crate::build) items: BTreeMap<PathBuf, Item>,
-    /// The first is the image that is copied to.
+    /// The source trees. Index 0 is the destination image.
     pub(in crate::build) origins: Vec<Origin>,
-    /// Files with several names, by origin, device and inode.
+    /// Hard-linked files by source index, device and inode.
     linked: HashSet<(usize, (u64, u64))>,
-    /// What is copied to.
+    /// The root directory of the destination image.
     root: Dir,
     memory: Memory,
     stop: Stop,
-    /// For what has no time of its own.
+    /// The timestamp for entries that have no source mtime.
     pub(in crate::build) now: i64,
-    /// Of what its files, links and folders hold, by their numbers among the items, once they are known.
+    /// Content hashes by item index, once computed.
     pub(in crate::build) sums: OnceLock<HashMap<usize, Sum>>,
 }
 
 impl Plan {
-    /// An empty one for an image; none: whatever is below the layer (`--link`).
+    /// Creates an empty plan on top of `image`. Pass `None` for a layer that is independent of its
+    /// base (`--link`).
     pub(in crate::build) fn new(
         image: Option<Tree>,
         stop: Stop,
@@ -110,7 +113,7 @@ impl Plan {
         })
     }
 
-    /// Whether the layer would change anything of the image.
+    /// Returns whether the layer would change the image.
     pub(in crate::build) fn is_needed(&self) -> bool {
         let is_images = |item: &Item| matches!(item.content, Content::Of { origin: 0, .. });
         !self.items.values().all(is_images)
@@ -128,11 +131,12 @@ impl Plan {
         })
     }
 
-    /// A folder that is made on the way to something.
+    /// Returns the entry to use for implicitly created parent directories.
     pub(in crate::build) fn made(&self, manner: &Manner, modified: (i64, i64)) -> Item {
         Item {
             kind: FileType::Directory,
-            // As BuildKit has it: what is symbolic changes rights, and here there are none yet.
+            // As in BuildKit, a symbolic mode is ignored because there is no existing mode to
+            // modify.
             mode: match manner.chmod {
                 Some(Chmod::Octal(mode)) => mode & PERMISSIONS,
                 Some(Chmod::Symbolic(_)) | None => FOLDER,
@@ -145,8 +149,8 @@ impl Plan {
         }
     }
 
-    /// Where a destination leads by the image's links, and whether it is a folder: it ends in a slash, or there
-    /// is one.
+    /// Resolves a destination through the image's symlinks. Also returns whether it is a directory,
+    /// meaning that it ends in a slash or already exists as one.
     pub(in crate::build) fn destination(
         &mut self,
         text: &Path,
@@ -163,10 +167,10 @@ impl Plan {
         Ok((place.path, is_planned || place.dir.is_some()))
     }
 
-    /// What the image has at a path without links.
+    /// Looks up a symlink-free path in the destination image.
     pub(in crate::build) fn beneath(&self, path: &Path) -> Result<Place, CopyError> {
         match self.root.resolve(path, &self.origins[0].tree, false) {
-            // Nothing is below a file.
+            // A path below a regular file does not exist.
             Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
                 Ok(Place { path: path.to_owned(), found: None, dir: None })
             }
@@ -174,7 +178,8 @@ impl Plan {
         }
     }
 
-    /// Sees that the layer has a folder with those that it is in. Those of the image stay as they are.
+    /// Adds a directory and its parents to the plan. Directories that exist in the image keep their
+    /// metadata.
     pub(in crate::build) fn ensure(&mut self, path: &Path, made: &Item) -> Result<(), CopyError> {
         let mut missing = Vec::new();
         for folder in path.ancestors() {
@@ -199,12 +204,12 @@ impl Plan {
         Ok(())
     }
 
-    /// What kind of file the image has at a path without links.
+    /// Returns the file type at a symlink-free path in the destination image.
     pub(in crate::build) fn there(&self, path: &Path) -> Result<Option<FileType>, CopyError> {
         Ok(self.beneath(path)?.found.map(|found| kind(&found.stat)))
     }
 
-    /// A folder and what is none can't take each other's place.
+    /// Fails if a directory would replace a non-directory, or vice versa.
     pub(in crate::build) fn check(
         &self,
         path: &Path,
@@ -223,7 +228,7 @@ impl Plan {
     ) -> Item {
         let stat = &found.stat;
         let is_folder = kind(stat) == FileType::Directory;
-        // Without who listens there it is an empty file, as BuildKit has it.
+        // As in BuildKit, a socket is copied as an empty file.
         let is_socket = kind(stat) == FileType::Socket;
         let mode = stat.st_mode & 0o7777;
         let own = match self.origins[origin].keeps_owners {
@@ -249,7 +254,8 @@ impl Plan {
         }
     }
 
-    /// Puts a copy in its place, unless that is another kind of thing.
+    /// Adds a copied entry. Fails on a file/directory conflict unless the source is allowed to
+    /// replace entries.
     pub(in crate::build) fn put(
         &mut self,
         path: PathBuf,
@@ -264,12 +270,12 @@ impl Plan {
             self.clear(&path);
         }
         if !is_folder && found.stat.st_nlink > 1 {
-            // For its name, which `link` remembers.
+            // Account for the extra copy of the path that `link` stores.
             self.take_room(&path)?;
             self.linked.insert((origin, Identity::of(&found.stat).file()));
         }
         self.take_room_of(&path, &item)?;
-        // To find a path among thousands takes as long as the kernel does to find a file: once is enough.
+        // Use the entry API: a lookup among thousands of paths costs about as much as a stat call.
         let place = self.items.entry(path);
         if !replaces {
             let there = match &place {
@@ -289,7 +295,7 @@ impl Plan {
         Ok(())
     }
 
-    /// Takes away what is in a folder whose place a file takes.
+    /// Removes the planned descendants of a directory that a file replaces.
     fn clear(&mut self, path: &Path) {
         let after = self.items.range::<Path, _>((Bound::Excluded(path), Bound::Unbounded));
         let below = after.map(|(below, _)| below).take_while(|below| below.starts_with(path));
@@ -312,15 +318,15 @@ impl Plan {
         }
     }
 
-    /// For a path that is remembered, with what belongs to it.
+    /// Charges a stored path and its entry to the memory budget.
     fn take_room(&mut self, path: &Path) -> Result<(), CopyError> {
         let taken = self.memory.take::<(PathBuf, Item)>(path);
-        let full = || io::Error::other("there are too many files to copy at once");
+        let full = || io::Error::other("too many files to copy in one instruction");
         taken.map_err(|_| CopyError::at(path)(full()))
     }
 
-    /// Says of files with several names that they are one. That comes last: until then, another file can take the place
-    /// of any of them.
+    /// Converts entries that share a source inode into hard links. Must be called last, because any
+    /// of them could still be overwritten before then.
     pub(in crate::build) fn link(&mut self) {
         let mut first: HashMap<_, PathBuf> = HashMap::new();
         for (path, item) in &mut self.items {
@@ -339,7 +345,7 @@ impl Plan {
     }
 }
 
-/// Whether a file or folder can take the place of what is there: a folder and what is none can't.
+/// Fails if a directory would replace a non-directory, or vice versa.
 fn check_kind(path: &Path, is_folder: bool, there: Option<FileType>) -> Result<(), CopyError> {
     match there.map(|kind| kind == FileType::Directory) {
         Some(true) if !is_folder => Err(CopyError::Folder(Path::new("/").join(path))),
@@ -348,7 +354,7 @@ fn check_kind(path: &Path, is_folder: bool, there: Option<FileType>) -> Result<(
     }
 }
 
-#[allow(clippy::unnecessary_cast)] // they differ between machines
+#[allow(clippy::unnecessary_cast)] // the stat field types vary by platform
 pub(in crate::build) fn modified(stat: &Stat) -> (i64, i64) {
     (stat.st_mtime as i64, stat.st_mtime_nsec as i64)
 }

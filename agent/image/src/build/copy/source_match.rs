@@ -1,4 +1,4 @@
-//! Finds what a COPY or an ADD names: paths and wildcards, by BuildKit's rules.
+//! Resolves the source paths and wildcards of COPY and ADD, following BuildKit's rules.
 
 use std::ffi::OsString;
 use std::io;
@@ -12,15 +12,17 @@ use crate::build::error::CopyError;
 use crate::build::layered_tree::{Place, Tree, fits};
 use crate::task::cancel::Stop;
 
-/// Something that was found. Nothing of it is open: there may be more of them than a process has descriptors.
+/// A matched source path. It holds no descriptor, because the number of matches can exceed the
+/// descriptor limit.
 pub(in crate::build) struct Source {
     path: PathBuf,
-    /// It may be that of a link to it.
+    /// The file name before symlinks were followed.
     pub(in crate::build) name: OsString,
 }
 
 impl Source {
-    /// What it is. A link that a wildcard has found, and that leads nowhere or out, is copied as a link.
+    /// Resolves the source. If a wildcard matched a dangling or escaping symlink, the symlink
+    /// itself is returned.
     pub(in crate::build) fn open(&self, tree: &Tree) -> Result<Place, CopyError> {
         let open = || {
             let root = tree.root()?;
@@ -33,8 +35,8 @@ impl Source {
     }
 }
 
-/// All that a source names in a folder, in order. A path without wildcards is there, or it is an error; wildcards may name
-/// nothing. `deep`: `**` goes through folders. `memory` is for what wildcards name.
+/// Returns the sorted matches of `text` under `folder`. A literal path must exist, but a wildcard
+/// may match nothing. `deep` lets `**` cross directories. Matches are charged to `memory`.
 pub(in crate::build) fn find(
     tree: &Tree,
     folder: &Path,
@@ -47,7 +49,7 @@ pub(in crate::build) fn find(
     let at = |error| CopyError::at(path)(error);
     let root = tree.root().map_err(at)?;
     let (plain, pattern) = split(text);
-    // Links are followed as far as the path is plain, and to what it names.
+    // Follow symlinks in the literal prefix, including its last component.
     let base = root.resolve(&folder.join(&plain), tree, true).map_err(at)?;
     let Some(pattern) = pattern else {
         if base.found.is_none() {
@@ -87,12 +89,13 @@ pub(in crate::build) fn find(
     Ok(found)
 }
 
-/// Whether there are wildcards in it.
+/// Returns whether `text` contains wildcards.
 pub(in crate::build) fn is_pattern(text: &str) -> bool {
     split(text).1.is_some()
 }
 
-/// The part of a pattern that is a path, without its escapes, and the rest from its first wildcard's name on.
+/// Splits a pattern into its unescaped literal prefix and the rest, which starts at the first
+/// component with a wildcard.
 fn split(text: &str) -> (String, Option<String>) {
     let mut plain = Vec::new();
     let mut parts = text.split('/').filter(|part| !matches!(*part, "" | "."));

@@ -1,7 +1,7 @@
-//! Makes the layer that was planned: files are copied by the kernel, which shares their blocks where it can.
+//! Writes a planned layer to disk. The kernel copies the data and uses reflinks where possible.
 //!
-//! What is copied may hold links to anywhere, and so may older layers. So no path is walked: each name is used from an
-//! open folder, which is reached beneath the layer without a link on the way.
+//! Sources and previous layers may contain arbitrary symlinks. Every operation is therefore
+//! relative to a directory that was opened beneath the layer without following symlinks.
 
 use std::ffi::OsStr;
 use std::fs::{DirBuilder, File};
@@ -26,10 +26,13 @@ use crate::build::error::CopyError;
 use crate::layer::Room;
 
 impl Plan {
-    /// Makes the layer's files in a folder that is not there yet. No time in it is later than `latest`, in seconds.
+    /// Writes the layer into the new directory `at`. Timestamps are clamped to `latest`, in seconds
+    /// since the Unix epoch.
     ///
     /// # Errors
-    /// Also when a file is not what it was when its hash was taken: the layer would not be what its key says.
+    ///
+    /// Fails on I/O errors, or if a file changed after it was hashed, because the layer would not
+    /// match its cache key.
     pub(in crate::build) fn write(
         &self,
         at: &Path,
@@ -75,7 +78,8 @@ impl Plan {
             })?;
         }
         own.write(&names)?;
-        // What is made in a folder changes its time, and it may be closed to those who are not root.
+        // Set directory metadata last: creating entries changes the mtime, and the final mode may
+        // deny access to non-root users.
         for (_, path, item) in folders.iter().rev() {
             own.finish_folder(path, item)?;
         }
@@ -83,35 +87,35 @@ impl Plan {
     }
 }
 
-/// What the same instruction has made before. Most of its files are still the same, mostly: the new layer has them
-/// by further names, which costs a tenth of a copy. Nobody writes to a layer.
+/// The layer that the same instruction produced previously. Unchanged files are hard-linked from
+/// it, which is ten times cheaper than copying and safe because layers are immutable.
 pub(in crate::build) struct Older<'a> {
-    /// None when there is none yet.
+    /// The previous layer's directory, if there is one.
     pub(in crate::build) layer: Option<Folder>,
     pub(in crate::build) hashes: &'a Hashes,
-    /// Further files that can be shared: whoever packs a layer has to remember each that has several names.
+    /// Maximum number of files to hard-link. Packing a layer needs memory for each of them.
     pub(in crate::build) room: usize,
 }
 
-/// Files that are not worth another thread.
+/// Minimum number of files for copying in parallel.
 const FEW: usize = 500;
-/// Bytes that are copied before anybody asks whether there is room for more, and whether it is still wanted. What stays
-/// free on a small disk is not much more.
+/// Bytes copied between free space and cancellation checks. Kept small because a small disk has
+/// little reserve.
 const PIECE: u64 = 1 << 20;
-/// No link is followed.
+/// Resolve flags that forbid symlinks and escapes.
 const PLAIN: ResolveFlags = ResolveFlags::BENEATH.union(ResolveFlags::NO_SYMLINKS);
 
 struct Writer<'a> {
     plan: &'a Plan,
-    /// The layer's.
+    /// The root directory of the new layer.
     root: &'a Folder,
-    /// The folder that was written to last, and its path.
+    /// The most recently used parent directory and its path.
     last: Option<(PathBuf, Arc<Folder>)>,
     latest: Option<i64>,
     older: Option<&'a Older<'a>>,
-    /// The same folder of the older layer, if it has that.
+    /// The corresponding directory in the previous layer, if it exists.
     beside: Option<(PathBuf, Option<Arc<Folder>>)>,
-    /// Further files that can be shared.
+    /// The number of files that may still be hard-linked.
     names: usize,
     attributes: Attributes,
     room: Room,
@@ -129,10 +133,11 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Takes a file from the older layer, if it is the same in everything.
+    /// Hard-links the file from the previous layer if its contents and metadata are identical.
+    /// Returns whether it did.
     fn share(&mut self, path: &Path, item: &Item, sum: Option<Sum>) -> bool {
         let Content::Of { origin, .. } = &item.content else { return false };
-        // Attributes are of those alone that come from images.
+        // Skip files from images, because only they carry xattrs.
         if self.plan.origins[*origin].keeps_owners || item.kind != FileType::RegularFile {
             return false;
         }
@@ -157,7 +162,7 @@ impl Writer<'_> {
     }
 
     fn add(&mut self, path: &Path, item: &Item, sum: Option<Sum>) -> Result<(), CopyError> {
-        // The layer itself is there.
+        // The layer root already exists.
         if path.as_os_str().is_empty() {
             return Ok(());
         }
@@ -185,7 +190,8 @@ impl Writer<'_> {
                     Source::File(file) => {
                         let copied = self.copy(&file, &folder, name, item).map_err(io)?;
                         let attributes = origin.keeps_owners.then_some(file.as_fd());
-                        // Nobody writes to images' files. A context's may have changed since they were hashed.
+                        // Image files are immutable, but context files may have changed since they
+                        // were hashed.
                         if let (Some(sum), None) = (sum, attributes)
                             && !self.holds(&folder, name, sum).map_err(io)?
                         {
@@ -225,7 +231,8 @@ impl Writer<'_> {
         }
     }
 
-    /// The folder that the older layer itself has a regular file in at the same path, and what that is.
+    /// Looks up a regular file at `path` in the previous layer. Returns its parent directory and
+    /// metadata.
     fn beside(&mut self, path: &Path) -> Option<(Arc<Folder>, Stat)> {
         let (parent, name) = split(path);
         if self.beside.as_ref().is_none_or(|(last, _)| last != parent) {
@@ -237,7 +244,7 @@ impl Writer<'_> {
         (kind(&found) == FileType::RegularFile).then_some((folder, found))
     }
 
-    /// The folder that something belongs in, and its name there.
+    /// Opens the parent directory of `path` and returns it with the file name.
     fn place<'p>(&mut self, path: &'p Path) -> io::Result<(Arc<Folder>, &'p OsStr)> {
         let (parent, name) = split(path);
         if let Some((last, folder)) = &self.last
@@ -250,7 +257,7 @@ impl Writer<'_> {
         Ok((folder, name))
     }
 
-    /// Holes stay holes.
+    /// Copies a file's contents, preserving holes.
     fn copy(
         &mut self,
         mut from: &File,
@@ -272,7 +279,7 @@ impl Writer<'_> {
             while at < end {
                 self.plan.stop().check().map_err(io::Error::other)?;
                 let copied = io::copy(&mut from.take(PIECE.min(end - at)), &mut file)?;
-                // It has become shorter; whoever looks at its hash or its time will see that.
+                // The source was truncated. The caller detects this by its hash or timestamps.
                 if copied == 0 {
                     return Ok(file);
                 }
@@ -286,13 +293,14 @@ impl Writer<'_> {
         Ok(file)
     }
 
-    /// Whether a file of the layer's is what its hash says.
+    /// Returns whether a written file matches the hash `sum`.
     fn holds(&self, folder: &Folder, name: &OsStr, sum: Sum) -> io::Result<bool> {
         let Some(file) = folder.file(name)? else { return Ok(false) };
         Ok(hash_cache::of_content(&file, self.plan.stop())? == sum)
     }
 
-    /// A change of owner drops set-user-id bits and file capabilities: the owner comes first, times last.
+    /// Sets the owner, mode, xattrs and timestamps. The owner comes first because chown clears
+    /// setuid bits and file capabilities.
     fn dress(
         &mut self,
         file: BorrowedFd<'_>,
@@ -312,12 +320,12 @@ impl Writer<'_> {
         Ok(futimens(file, &self.times(item))?)
     }
 
-    /// The same for what can't be opened for it.
+    /// Sets the metadata of a symlink, FIFO or device without opening it for I/O.
     fn dress_at(&self, folder: &Folder, name: &OsStr, item: &Item) -> io::Result<()> {
         let itself = AtFlags::SYMLINK_NOFOLLOW;
         own(item, |owner, group| chownat(folder, name, Some(owner), Some(group), itself))?;
         if item.kind != FileType::Symlink {
-            // By its name, a link would be followed (fchmodat(2)).
+            // Go through a descriptor, because chmod by name would follow a symlink (fchmodat(2)).
             let node = folder.resolve(Path::new(name), OFlags::PATH, PLAIN)?;
             let handle = format!("/proc/self/fd/{}", node.as_raw_fd());
             chmod(handle, Mode::from_raw_mode(item.mode))?;
@@ -361,7 +369,7 @@ fn own(item: &Item, set: impl FnOnce(Uid, Gid) -> rustix::io::Result<()>) -> io:
     Ok(set(Uid::from_raw(item.owner.0), Gid::from_raw(item.owner.1))?)
 }
 
-/// File systems without extended attributes do without.
+/// Ignores errors that mean that the filesystem does not support or permit the xattr.
 fn tolerate(result: rustix::io::Result<()>) -> io::Result<()> {
     match result {
         Err(Errno::NOTSUP | Errno::PERM) | Ok(()) => Ok(()),

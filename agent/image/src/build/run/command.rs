@@ -1,4 +1,4 @@
-//! RUN: what a command finds, whether its result is known, and what becomes of its files.
+//! Executes RUN instructions: resolves mounts, checks the cache and commits the result as a layer.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -27,15 +27,15 @@ use crate::oci::digest::{Algorithm, Digest, Hasher};
 use crate::store::{Fill, Held, Inner, Like, Sharing};
 use crate::task::cancel::Stop;
 
-/// Pieces of output that wait for whoever reads them.
+/// Capacity of the command output channel, in chunks.
 const PIECES: usize = 16;
 const SSH_AGENT: &str = "/run/buildkit/ssh_agent";
-/// Rights of a heredoc that is a program.
+/// File mode of an executable heredoc.
 const PROGRAM: u32 = 0o755;
 
-/// What a mount needs, found before the command's turn comes.
+/// A mount source, resolved before the command is scheduled.
 enum Input {
-    /// A part of a stage's, an image's or a context's files.
+    /// A subpath of a stage, an image or a context.
     Files { files: Files, part: String, target: String, writable: bool },
     Cache {
         name: String,
@@ -43,30 +43,30 @@ enum Input {
         target: String,
         writable: bool,
         like: Like,
-        /// What a new one begins with.
+        /// The files and subpath that seed a new cache.
         from: Option<(Files, String)>,
     },
-    /// What is neither in the key nor in the image.
+    /// A mount whose contents are not hashed as a file input and do not end up in the image.
     Other(CommandMount),
 }
 
-/// All that a command finds, and what a key knows of it.
+/// The inputs of a command and their description for the cache key.
 #[derive(Default)]
 struct Inputs {
     all: Vec<Input>,
     about: Vec<Value>,
-    /// Variables that hold secrets, and the socket of an ssh agent.
+    /// Environment entries for secrets and `SSH_AUTH_SOCK`.
     env: Vec<String>,
     secrets: Vec<Arc<[u8]>>,
-    /// How often each secret is mounted, by its id.
+    /// The number of mounts per secret ID.
     mounted: BTreeMap<String, usize>,
 }
 
-/// Mounts of one secret for one command: each is a copy in memory.
+/// Maximum number of times one command may mount a secret. Each mount is a copy in memory.
 const MOST_COPIES: usize = 8;
 
 impl Inputs {
-    /// Files whose content counts.
+    /// Returns the inputs whose contents are part of the cache key.
     fn files(&self) -> impl Iterator<Item = &Files> {
         self.all.iter().filter_map(|input| match input {
             Input::Files { files, .. } | Input::Cache { from: Some((files, _)), .. } => Some(files),
@@ -81,12 +81,12 @@ impl Inputs {
     }
 }
 
-/// A command's place in the cache: what it does, and to which files.
+/// Computes a command's cache key from its operation digest, rootfs and mounted files.
 async fn key(about: Digest, image: Files, inputs: Vec<Files>) -> Result<Vec<Digest>, ImageError> {
     let mut hasher = Hasher::new(Algorithm::Sha256);
     hasher.update(about.as_str().as_bytes());
     for files in std::iter::once(image).chain(inputs) {
-        // No digest has spaces or lines.
+        // Spaces and newlines are unambiguous separators, because digests contain neither.
         hasher.update(b"\n");
         for part in files.key().await? {
             hasher.update(b" ");
@@ -125,7 +125,8 @@ impl Work<'_> {
         });
         let about = Digest::of(about.to_string().as_bytes());
         let files: Vec<Files> = inputs.files().cloned().collect();
-        // A digest that is still on its way is worth the wait if the command has ever run before.
+        // Wait for pending layer digests only if this command has run before, so that a cache hit
+        // is possible.
         let is_settled = self.files.is_settled() && files.iter().all(Files::is_settled);
         let mut keys = Vec::new();
         if !self.is_fresh && (is_settled || self.knows_step(&about)) {
@@ -135,14 +136,15 @@ impl Work<'_> {
             return Ok(found);
         }
         let twin = self.twin(&about, &files).map_err(at(place))?;
-        // Once more now that this is held: what is not there yet is here.
+        // Check the cache again while holding the dedup entry, so that a step that just finished is
+        // not missed.
         if let Some(found) = self.find(keys).await? {
             return Ok(found);
         }
         if !self.solver.runner.runs(&self.platform) {
             return Err(at(place)(format!(
-                "commands for {} can't run on this host; build on one that can, or have it emulate that \
-                 (on Debian: apt install qemu-user-static)",
+                "cannot run commands for {} on this host; build on a matching host or enable \
+                 emulation (on Debian: apt install qemu-user-static)",
                 self.platform
             )));
         }
@@ -150,7 +152,7 @@ impl Work<'_> {
             Ok(first) => first,
             Err(_) => {
                 step.run().await;
-                step.say("the same command runs already, for another stage or build\n").await;
+                step.say("waiting for an identical command that is running in another stage or build\n").await;
                 twin.lock().await
             }
         };
@@ -174,12 +176,12 @@ impl Work<'_> {
         match code {
             Ok(0) => {}
             Ok(code) => {
-                let message = format!("the command ended with exit code {code}");
+                let message = format!("the command failed with exit code {code}");
                 let diagnostic = place.error(message);
                 return Err(BuildError::Command { diagnostic, output: tail });
             }
             Err(error) => {
-                let diagnostic = place.error(format!("the command can't be run: {error}"));
+                let diagnostic = place.error(format!("cannot run the command: {error}"));
                 return Err(BuildError::Command { diagnostic, output: tail });
             }
         }
@@ -192,8 +194,8 @@ impl Work<'_> {
         Ok(done)
     }
 
-    /// The same command on the same files, here or in another build. Layers may not have their digests yet: they are told
-    /// by their folders.
+    /// Returns the dedup entry for this command and its inputs, shared across builds. Layers are
+    /// identified by directory because their digests may still be pending.
     fn twin(&self, about: &Digest, inputs: &[Files]) -> Result<Arc<Twin>, ImageError> {
         let store = &self.solver.store;
         let mut key = about.to_string();
@@ -204,7 +206,7 @@ impl Work<'_> {
         Ok(self.solver.twins.of(Digest::of(key.as_bytes()), self.is_fresh, inflight))
     }
 
-    /// Whether a step that does the same was ever run, on whatever.
+    /// Returns whether this operation has been cached for any inputs.
     fn knows_step(&self, about: &Digest) -> bool {
         self.solver.store.knows_step(about) || self.solver.imported.knows_step(about)
     }
@@ -213,11 +215,12 @@ impl Work<'_> {
         self.state.config().get("User").and_then(Value::as_str).unwrap_or_default()
     }
 
-    /// What the command can reach. What gives the host away has to be allowed by whoever builds.
+    /// Returns the command's network mode, after checking that the build has the required
+    /// entitlements.
     fn network(&self, run: &Run, place: &Place) -> Result<NetworkMode, BuildError> {
         let allowed = |what: &str| self.solver.spec.entitlements.iter().any(|own| own == what);
         let refuse = |option, what| {
-            at(place)(format!("{option} gives the command the host: allow it with --allow {what}"))
+            at(place)(format!("{option} gives the command access to the host; allow it with --allow {what}"))
         };
         if run.insecure && !allowed("security.insecure") {
             return Err(refuse("--security=insecure", "security.insecure"));
@@ -238,7 +241,8 @@ impl Work<'_> {
         inputs: &mut Inputs,
         place: &Place,
     ) -> Result<(), BuildError> {
-        // All that is said of it counts, but what the files are called that are known by their digests.
+        // All mount options are part of the key except `from`, because source files are identified
+        // by digest.
         let mut said = mount.clone();
         if let Mount::Bind { from, .. } | Mount::Cache { from, .. } = &mut said {
             *from = None;
@@ -251,7 +255,8 @@ impl Work<'_> {
             }
             Mount::Cache { id, sharing, from, source, target, writable, owner } => {
                 let mut id = builtin_args::cache_name(&self.solver.spec, id);
-                // As with BuildKit: the folder of another owner might be closed to this one.
+                // Like BuildKit, use a separate cache per owner and mode, because another owner's
+                // directory may be inaccessible.
                 if (owner.uid, owner.gid, owner.mode) != (0, 0, 0o755) {
                     id += &format!(" of {}:{}, mode {:o}", owner.uid, owner.gid, owner.mode);
                 }
@@ -278,16 +283,16 @@ impl Work<'_> {
                 *copies += 1;
                 if *copies > MOST_COPIES {
                     return Err(at(place)(format!(
-                        "it mounts the secret {id:?} more than {MOST_COPIES} times"
+                        "secret {id:?} is mounted more than {MOST_COPIES} times"
                     )));
                 }
                 let own = self.solver.spec.secrets.iter().find(|secret| secret.id == id);
-                // Who has none does not get what was made with one.
+                // A build without the secret must not reuse a result that was built with it.
                 inputs.about.push(own.is_some().into());
                 let Some(secret) = own else {
                     return match required {
                         true => Err(at(place)(format!(
-                            "it needs the secret {id:?}: give it with --secret id={id},src=FILE"
+                            "secret {id:?} is required; pass it with --secret id={id},src=FILE"
                         ))),
                         false => Ok(()),
                     };
@@ -297,7 +302,8 @@ impl Work<'_> {
                 if let Some(name) = variable {
                     let value = std::str::from_utf8(&data).ok().filter(|text| !text.contains('\0'));
                     let value = value.ok_or_else(|| {
-                        at(place)(format!("the secret {id:?} is no text, which a variable needs"))
+                        at(place)(format!("cannot use secret {id:?} as an environment variable: it must be \
+                             UTF-8 without NUL bytes"))
                     })?;
                     inputs.env.push(format!("{name}={value}"));
                 }
@@ -310,7 +316,7 @@ impl Work<'_> {
                 let Some(socket) = self.solver.ssh.get(&id) else {
                     return match required {
                         true => Err(at(place)(format!(
-                            "it needs an ssh agent: give it with --ssh {id}"
+                            "an SSH agent is required; pass it with --ssh {id}"
                         ))),
                         false => Ok(()),
                     };
@@ -325,8 +331,9 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Files to mount, and which part of them. Of a context only what is asked for becomes a layer, so that what it
-    /// leaves out is not seen, and what changes elsewhere in it does not count.
+    /// Resolves a mount source to layers and a subpath. For a context, only the requested path is
+    /// copied into a layer, so ignored files stay hidden and unrelated changes do not invalidate
+    /// the cache.
     async fn part(
         &self,
         from: Option<&str>,
@@ -345,8 +352,9 @@ impl Work<'_> {
         put.parents = true;
         put.sources[0].path.clone_from(&source);
         let description = format!("mounted from the context: {source}");
-        // It goes to no cache image: people mount what is to be in no image. And none has a say in it: what the command
-        // makes of it is kept for all builds, as made of the context's files.
+        // Bypass the remote cache in both directions. Mounted files are meant to stay out of
+        // images, and an imported layer could poison the local cache, where the result is keyed by
+        // the context's contents.
         let (told, imported) = (Arc::default(), Arc::default());
         let mason = Mason { told, imported, ..self.mason(Vec::new(), &description) };
         let _turn = self.solver.turns.acquire().await;
@@ -361,7 +369,7 @@ impl Work<'_> {
         Ok((files, source.trim_matches('/').to_owned()))
     }
 
-    /// The command with all that it needs, which waits for caches that others have.
+    /// Prepares the command and its mounts, waiting for any locked caches.
     async fn command(
         &self,
         args: Vec<String>,
@@ -373,7 +381,7 @@ impl Work<'_> {
         let (solver, store) = (self.solver, &self.solver.store);
         let id = solver.runner.new_id();
         let id = id.map_err(|error| {
-            ImageError::io("name a command in", store.content.layout().root(), error)
+            ImageError::io("generate a command ID in", store.content.layout().root(), error)
         })?;
         let caches = self.hold_caches(&inputs.all).await?;
         let (mut mounts, mut held) = (Vec::new(), Vec::new());
@@ -382,7 +390,7 @@ impl Work<'_> {
                 Input::Files { files, part, target, writable } => {
                     let mut folders = files.folders(store)?;
                     let mut writes = None;
-                    // Of one folder alone that is only read, the kernel makes no overlay.
+                    // A read-only overlay needs at least two lower directories.
                     if writable || folders.len() == 1 {
                         let (upper, work) = scratch(store, &mut held)?;
                         match writable {
@@ -423,7 +431,7 @@ impl Work<'_> {
         })
     }
 
-    /// Waits for the caches in the order of their names, each once, so that no two commands wait for each other.
+    /// Acquires each cache once, in name order, to avoid deadlocks between commands.
     async fn hold_caches(&self, inputs: &[Input]) -> Result<BTreeMap<String, Held>, ImageError> {
         let store = &self.solver.store;
         let mut wanted = BTreeMap::new();
@@ -441,7 +449,7 @@ impl Work<'_> {
         Ok(held)
     }
 
-    /// Makes what the command has written a layer; none when that is nothing.
+    /// Commits the command's changes as a layer. Returns `None` if nothing changed.
     async fn take(&self, command: Command) -> Result<Option<Arc<Layer>>, ImageError> {
         let (files, epoch) = (self.files.clone(), self.solver.spec.source_date_epoch);
         let (stop, everywhere) = (self.solver.stop.clone(), self.solver.runner.mount_points());
@@ -467,7 +475,7 @@ impl Work<'_> {
     }
 }
 
-/// Where what is written goes that nobody keeps.
+/// Creates temporary upper and work directories for writes that will be discarded.
 fn scratch(store: &Inner, held: &mut Vec<Keep>) -> Result<(PathBuf, PathBuf), ImageError> {
     let staging = store.content.staging()?;
     let folders = ["upper", "work"].map(|name| staging.path().join(name));
@@ -480,7 +488,7 @@ fn scratch(store: &Inner, held: &mut Vec<Keep>) -> Result<(PathBuf, PathBuf), Im
     Ok((upper, work))
 }
 
-/// Gives a new cache what it begins with.
+/// Returns a callback that seeds a new cache mount.
 fn fill(files: Files, part: String, stop: Stop) -> Fill {
     Box::new(move |store: &Arc<Inner>, path: &Path| {
         copy::fill(files.tree(store)?, &part, path, stop).map_err(|error| match error {
@@ -490,7 +498,7 @@ fn fill(files: Files, part: String, stop: Stop) -> Fill {
     })
 }
 
-/// `HOST:ADDRESS` or `HOST=ADDRESS`, as containers have them.
+/// Normalizes `HOST:ADDRESS` to the `HOST=ADDRESS` form used for containers.
 fn extra_host(text: &str) -> String {
     if text.contains('=') { text.to_owned() } else { text.replacen(':', "=", 1) }
 }

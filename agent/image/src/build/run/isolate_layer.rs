@@ -1,16 +1,18 @@
-//! Sees that a layer's files are nobody else's before it is one: they stay as they are then, whatever is hashed later.
+//! Ensures that no other process can modify a layer's files after they are hashed.
 //!
-//! The container that has written them is gone, and yet somebody may have one of them open, or mapped, or a folder:
-//! he got it through a socket in a shared cache mount or an ssh agent's, or from /proc, being the same user on the host.
-//! All of that holds on to the overlay that the files were written through, and the kernel lends an overlay's work
-//! folder to no second one (`index=on`; overlayfs.rst, "Sharing and copying layers"). So a second one is tried. Where it
-//! is refused, for whatever reason, the layer is a copy.
+//! The container that wrote the files has exited, but another process may still have one open or
+//! mapped. It could have received a descriptor over a socket in a cache mount or an SSH agent
+//! socket, or through /proc as the same host user. Any such reference keeps the overlay alive, and
+//! the kernel refuses to reuse a live overlay's work directory (`index=on`; overlayfs.rst, "Sharing
+//! and copying layers"). This module therefore tries to create a second overlay, and copies the
+//! layer if that fails for any reason.
 //!
-//! A page of a file can outlast all of that: a system call pins it first and writes to it when it likes (process_vm_writev(2),
-//! direct I/O). No trial shows it, so the layer is a copy wherever the command could hand a descriptor to another.
+//! A pinned page can be written even after all references are closed (process_vm_writev(2), direct
+//! I/O). The probe cannot detect this, so the layer is always copied if the command could have
+//! passed a descriptor to another process.
 //!
-//! It is a copy as well where its archive would not tell all of it. A layer is known by its archive, also to others'
-//! images: a socket in its folder would hide a file of theirs.
+//! The layer is also copied if it cannot be archived without loss. Images share layers by archive
+//! digest, so a leftover socket could hide a file in another image.
 
 use std::fs::DirBuilder;
 use std::io::{self, BufReader, BufWriter};
@@ -30,23 +32,24 @@ use crate::layer::{Archive, Bound, LayerError, extract_layer, pack_as};
 use crate::store::{Inner, Snapshot, Staging};
 use crate::task::cancel::Stop;
 
-/// Bytes on their way from one folder to the other.
+/// Buffer size in bytes for copying a layer.
 const PIECE: usize = 256 << 10;
-/// The kernel takes a mount apart soon after the last process that has seen it.
+/// How long to wait for the kernel to tear down a mount after its last process exits.
 const PATIENCE: Duration = Duration::from_millis(300);
-/// What is in the work folder of an overlay whose files the kernel need not write to the disk. It lends none that has
-/// that (overlayfs.rst, "Volatile mount").
+/// Marker in the work directory of a volatile overlay. The kernel refuses to reuse the directory
+/// while it exists (overlayfs.rst, "Volatile mount").
 const MARK: &str = "work/incompat";
 
-/// Files of a command's that nobody else can reach.
+/// The files written by a RUN step, in a directory that no other process can modify.
 pub(in crate::build) struct Own {
     path: PathBuf,
-    /// Where they are if they had to be copied.
+    /// The staging directory, if the files had to be copied.
     _copy: Option<Staging>,
 }
 
 impl Own {
-    /// Those that were written to a snapshot, whose container is gone. `exposure`: as [`exposure`] has told of its command.
+    /// Isolates the files of a snapshot whose container has exited. `exposure` is the result of
+    /// [`exposure`] for its command.
     pub(in crate::build) fn of(
         store: &Inner,
         snapshot: &Snapshot,
@@ -60,13 +63,13 @@ impl Own {
         let why = if let Some(why) = exposure {
             why
         } else if !is_free(snapshot, &store.content.layout().empty()) {
-            "somebody has its files open"
+            "another process has its files open"
         } else if !is_whole()? {
-            "it has left what no archive holds"
+            "it contains data that tar cannot represent"
         } else {
             return Ok(Self { path: snapshot.upper.clone(), _copy: None });
         };
-        tracing::info!(path = %snapshot.upper.display(), why, "what a command has written is copied");
+        tracing::info!(path = %snapshot.upper.display(), why, "copying layer to isolate it");
         let staging = store.content.staging()?;
         let path = staging.path().join("fs");
         copy(&snapshot.upper, &path, stop)?;
@@ -78,23 +81,23 @@ impl Own {
     }
 }
 
-/// Why a command's files can't be taken as they are, whatever is found there.
+/// Returns the reason, if any, why the output of `command` must always be copied.
 pub(in crate::build) fn exposure(command: &Command) -> Option<&'static str> {
     let is_shared = |mount: &CommandMount| match mount.source {
         MountSource::Folder { .. } | MountSource::Socket { .. } => true,
         MountSource::Layers { .. } | MountSource::Memory { .. } | MountSource::File { .. } => false,
     };
     if command.is_insecure {
-        // It could make any device, and none of the host's is in a layer.
-        Some("it had all rights")
+        // The command could create any device node, and layers must not contain host devices.
+        Some("the command was privileged")
     } else if command.network == NetworkMode::Host || command.mounts.iter().any(is_shared) {
-        Some("it could reach another's socket")
+        Some("the command could reach an external socket")
     } else {
         None
     }
 }
 
-/// Whether nobody has the overlay any more that a snapshot was mounted as.
+/// Returns whether the snapshot's overlay mount is no longer referenced.
 fn is_free(snapshot: &Snapshot, empty: &Path) -> bool {
     let other = snapshot.upper.with_file_name("other");
     let made = match remove_tree(&snapshot.work.join(MARK)) {
@@ -102,7 +105,7 @@ fn is_free(snapshot: &Snapshot, empty: &Path) -> bool {
         _ => DirBuilder::new().mode(0o700).create(&other),
     };
     if let Err(error) = made {
-        tracing::warn!(path = %other.display(), %error, "it is not known who has a layer open");
+        tracing::warn!(path = %other.display(), %error, "cannot determine whether the layer is still in use");
         return false;
     }
     let (until, mut pause) = (Instant::now() + PATIENCE, Duration::from_millis(1));
@@ -116,32 +119,33 @@ fn is_free(snapshot: &Snapshot, empty: &Path) -> bool {
                 pause *= 2;
             }
             Err(error) => {
-                tracing::debug!(path = %snapshot.work.display(), %error, "not lent");
+                tracing::debug!(path = %snapshot.work.display(), %error, "cannot reuse overlay work directory");
                 return false;
             }
         }
     }
 }
 
-/// Makes an overlay that nobody sees, and lets go of it.
+/// Creates an overlay without attaching it, then drops it.
 fn claim(work: &Path, upper: &Path, lower: &Path) -> io::Result<()> {
     let system = fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
     let mut held = Vec::new();
     for (option, path) in [("lowerdir", lower), ("upperdir", upper), ("workdir", work)] {
-        // Its options are a list, in which a path could mean something else.
+        // Pass descriptors, because separator characters in a path would be parsed as option
+        // syntax.
         let folder = Folder::at(path)?;
         let handle = format!("/proc/self/fd/{}", folder.as_fd().as_raw_fd());
         fsconfig_set_string(&system, option, handle)?;
         held.push(folder);
     }
     fsconfig_set_string(&system, "index", "on")?;
-    // One that is writable has the whole disk written when it goes.
+    // Tearing down a writable overlay would sync the whole filesystem.
     fsconfig_set_flag(&system, "ro")?;
     Ok(fsconfig_create(&system)?)
 }
 
-/// Copies a layer's files by way of an archive, as they would come from elsewhere. What is written to them meanwhile is
-/// in the copy or not.
+/// Copies a layer by packing and extracting it, so that it matches a pulled layer. Concurrent
+/// writes may or may not be included.
 fn copy(from: &Path, to: &Path, stop: &Stop) -> Result<(), ImageError> {
     let io = |error| ImageError::io("copy", from, error);
     DirBuilder::new().mode(0o755).create(to).map_err(io)?;
@@ -156,7 +160,7 @@ fn copy(from: &Path, to: &Path, stop: &Stop) -> Result<(), ImageError> {
         });
         let mut archive = Archive::new(BufReader::with_capacity(PIECE, reader));
         let extracted = extract_layer(&mut archive, to).map_err(LayerError::from);
-        // Else the other side would wait for whoever reads on.
+        // Close the pipe so that the packing thread does not block forever.
         drop(archive);
         (packing.join(), extracted)
     });
@@ -182,9 +186,9 @@ mod tests {
     use crate::registry::RegistryConfig;
     use crate::store::{ImageStore, Parents};
 
-    /// The agent's containers are in its own crate: here somebody who has a file of an overlay's open is enough.
+    /// Containers are not available in this crate, so the test holds an overlay file open itself.
     #[tokio::test]
-    async fn what_somebody_has_open_or_no_archive_holds_is_copied() {
+    async fn copies_layer_with_open_files_or_sockets() {
         if !rustix::process::geteuid().is_root() {
             return;
         }
@@ -203,7 +207,7 @@ mod tests {
         let mut mount = Command::new("mount");
         mount.args(["-t", "overlay", "overlay", "-o", &options]).arg(&root);
         if !mount.status().is_ok_and(|status| status.success()) {
-            // No overlay on this file system: then all is copied.
+            // Without overlayfs support, every layer is copied.
             assert!(!is_free(&snapshot, &store.inner.content.layout().empty()));
             return;
         }
@@ -220,7 +224,7 @@ mod tests {
         assert_eq!(fs::metadata(copied.path().join("file")).unwrap().nlink(), 2);
         fs::remove_dir(snapshot.upper.with_file_name("other")).unwrap();
         drop(held);
-        assert_eq!(own().path(), snapshot.upper, "nobody has it any more");
+        assert_eq!(own().path(), snapshot.upper, "no file is open any more");
 
         fs::remove_dir(snapshot.upper.with_file_name("other")).unwrap();
         let (socket, mode) = (rustix::fs::FileType::Socket, rustix::fs::Mode::RWXU);

@@ -1,8 +1,8 @@
-//! Takes away of a command's files what was only made to mount something on it, so that a layer has what the command
-//! has done and nothing else.
+//! Removes the empty files and directories that were created only as mount points, so that a layer
+//! contains just the command's changes.
 //!
-//! The command may have put links to the host where that was (CVE-2024-23652): all is reached beneath its folder, and
-//! what is behind a link is left alone.
+//! The command may have replaced them with symlinks to host paths (CVE-2024-23652). All access
+//! therefore stays beneath the upper directory and never follows symlinks.
 
 use std::fs;
 use std::io;
@@ -15,13 +15,14 @@ use shoal_files::{Attributes, Folder, Source, Walk, kind, split};
 use crate::build::layered_tree::Tree;
 use crate::layer::{OPAQUE, attribute};
 
-/// Where a container's `etc/mtab` leads.
+/// The target of a container's `etc/mtab` symlink.
 const MOUNTS: &str = "/proc/mounts";
-/// How the attributes begin that hold ACLs (acl(5)).
+/// The name prefix of the xattrs that store POSIX ACLs (acl(5)).
 const ACLS: &[u8] = b"system.posix_acl_";
 const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
 
-/// Says whether anything is left. `image` is what the command's files stand on.
+/// Removes the mount stubs for `targets` from `upper` and returns whether any changes remain.
+/// `image` holds the lower layers.
 pub(in crate::build) fn tidy<'a>(
     upper: &Path,
     image: &Tree,
@@ -30,10 +31,10 @@ pub(in crate::build) fn tidy<'a>(
     let (top, root) = (Folder::at(upper)?, image.root()?);
     for target in targets {
         let target = Path::new(target.trim_start_matches('/'));
-        // Nothing is made where a link says.
+        // Do not follow a final symlink, because no stub is created at its target.
         let place = match root.resolve(target, image, false) {
             Ok(place) => place,
-            // The command has changed what was there: it is its own.
+            // The command replaced this path, so it is not a stub.
             Err(_) => continue,
         };
         if place.found.is_none() && !remove_empty(&top, &place.path)? {
@@ -51,7 +52,8 @@ pub(in crate::build) fn tidy<'a>(
     Ok(has_other_root || fs::read_dir(upper)?.next().is_some())
 }
 
-/// Removes an empty file or folder, or the link that every container gets; says whether there is nothing any more.
+/// Removes an empty file, an empty directory or the default mtab symlink. Returns whether the path
+/// is now absent.
 fn remove_empty(top: &Folder, path: &Path) -> io::Result<bool> {
     let (parent, name) = split(path);
     let found = top.plain(parent).and_then(|folder| Ok((folder.look(name)?, folder)));
@@ -71,7 +73,8 @@ fn remove_empty(top: &Folder, path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Removes a folder that is as the image has it, or as it was made to mount in, if nothing is in it.
+/// Removes an empty parent directory of a stub if it matches the image or was created only for the
+/// mount. Returns whether it is now absent.
 fn forget(top: &Folder, path: &Path, image: &Tree) -> io::Result<bool> {
     let folder = match top.plain(path) {
         Err(error) if is_missing(&error) => return Ok(true),
@@ -89,10 +92,10 @@ fn forget(top: &Folder, path: &Path, image: &Tree) -> io::Result<bool> {
                     Source::Folder(theirs) => attributes.of(&theirs)? == own_attributes,
                     _ => false,
                 };
-            // An opaque one hides what the image has in its own.
+            // An opaque directory is a real change, because it hides the image's contents.
             is_same && attribute(&folder, OPAQUE)? != Some(b'y')
         }
-        // As one is made to mount in; its parent may have handed its group and its ACL down.
+        // Compare with the metadata of a new mount point, allowing for an inherited group and ACL.
         None => {
             let parents = attributes.of(top.plain(split(path).0)?)?;
             let is_inherited = |name: &Vec<u8>| {
@@ -110,12 +113,14 @@ fn forget(top: &Folder, path: &Path, image: &Tree) -> io::Result<bool> {
     remove_empty(top, path)
 }
 
-/// Also what is behind a link is not there.
+/// Returns whether the error means that the path is absent. A path behind a symlink counts as
+/// absent.
 fn is_missing(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP))
 }
 
-/// Sees that no time in a layer is later than so many seconds since 1970 (reproducible-builds.org).
+/// Clamps the timestamps in a layer to `latest`, in seconds since the Unix epoch
+/// (reproducible-builds.org).
 pub(in crate::build) fn date(layer: &Path, latest: i64) -> io::Result<()> {
     let time = Timespec { tv_sec: latest, tv_nsec: 0 };
     let times = Timestamps { last_access: time, last_modification: time };
@@ -137,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_above_a_mount_stays_when_the_command_has_given_it_away() {
+    fn keeps_mount_parent_with_changed_mode() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir_all(dir.path().join("app/.cache")).unwrap();
         rustix::fs::chmod(dir.path().join("app"), rustix::fs::Mode::RWXU).unwrap();
@@ -146,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_above_a_mount_stays_when_the_command_has_given_it_an_attribute() {
+    fn keeps_mount_parent_with_new_xattr() {
         let [lower, upper] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         fs::create_dir(lower.path().join("app")).unwrap();
         let app = upper.path().join("app");
@@ -157,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn other_rights_of_the_root_are_something() {
+    fn root_mode_change_counts_as_change() {
         let [lower, upper] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let image = Tree::of_layers(&[lower.path().to_owned()]).unwrap();
         assert!(!tidy(upper.path(), &image, []).unwrap());
@@ -166,14 +171,15 @@ mod tests {
     }
 
     #[test]
-    fn an_acl_that_was_handed_down_is_not_the_commands() {
+    fn inherited_acl_is_not_a_change() {
         if !rustix::process::geteuid().is_root() {
             return;
         }
         let upper = tempfile::tempdir().unwrap();
         let app = upper.path().join("app");
         fs::create_dir(&app).unwrap();
-        // A version; then tag, rights and id of owner, group and others.
+        // The ACL format is a version followed by tag, permissions and ID for owner, group and
+        // others.
         let entry = |tag: u8, rights: u8| [tag, 0, rights, 0, 255, 255, 255, 255];
         let acl = [&[2, 0, 0, 0][..], &entry(1, 7), &entry(4, 5), &entry(32, 5)].concat();
         rustix::fs::setxattr(&app, DEFAULT_ACL, &acl, rustix::fs::XattrFlags::empty()).unwrap();
@@ -183,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_the_command_has_done_is_left() {
+    fn removes_only_mount_stubs() {
         if !rustix::process::geteuid().is_root() {
             return;
         }
@@ -207,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_made_where_a_mounts_link_leads_is_the_commands() {
+    fn keeps_file_at_target_of_symlinked_mount_point() {
         let dir = tempfile::tempdir().unwrap();
         let (image, upper) = (dir.path().join("image"), dir.path().join("upper"));
         fs::create_dir_all(image.join("etc")).unwrap();
@@ -219,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_removed_behind_a_link() {
+    fn does_not_remove_through_symlinks() {
         let dir = tempfile::tempdir().unwrap();
         let (host, upper) = (dir.path().join("host"), dir.path().join("upper"));
         fs::create_dir_all(host.join("a/b")).unwrap();
@@ -237,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_hides_the_images_stays() {
+    fn keeps_opaque_directory() {
         if !rustix::process::geteuid().is_root() {
             return;
         }
@@ -256,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_later_than_it_may_be() {
+    fn clamps_timestamps() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("new"), "").unwrap();
         date(dir.path(), 1000).unwrap();

@@ -1,29 +1,31 @@
-//! Keeps secrets out of what commands write.
+//! Redacts secrets from command output.
 
-/// What stands in their place.
+/// The replacement for a secret.
 const MASK: &[u8] = b"***";
-/// Shorter ones are in every output by chance.
+/// Minimum length in bytes of a secret to redact. Shorter strings occur in output by chance.
 const SHORTEST: usize = 4;
 
-/// One stream of a command's. What may be the beginning of a secret waits for what follows.
+/// A redactor for one output stream. Bytes that could start a secret are buffered until more data
+/// arrives.
 pub(in crate::build) struct Mask {
     secrets: Vec<Vec<u8>>,
     waiting: Vec<u8>,
 }
 
 impl Mask {
-    /// Each line of a secret is one by itself: programs show them so.
+    /// Creates a redactor. Each line of a secret is redacted separately, because programs often
+    /// print line by line.
     pub(in crate::build) fn new<'a>(secrets: impl IntoIterator<Item = &'a [u8]>) -> Self {
         let lines = secrets.into_iter().flat_map(|secret| secret.split(|byte| *byte == b'\n'));
         let lines = lines.map(|line| line.trim_ascii().to_vec());
         let mut secrets: Vec<_> = lines.filter(|line| line.len() >= SHORTEST).collect();
-        // One may begin another.
+        // Match the longest first, because one secret may be a prefix of another.
         secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
         secrets.dedup();
         Self { secrets, waiting: Vec::new() }
     }
 
-    /// What can be shown by now.
+    /// Appends output and returns the redacted bytes that are safe to emit.
     pub(in crate::build) fn add(&mut self, bytes: Vec<u8>) -> Vec<u8> {
         if self.secrets.is_empty() {
             return bytes;
@@ -32,7 +34,7 @@ impl Mask {
         self.take(false)
     }
 
-    /// The rest.
+    /// Flushes the remaining buffered output.
     pub(in crate::build) fn finish(&mut self) -> Vec<u8> {
         self.take(true)
     }
@@ -66,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_are_masked_however_they_come() {
+    fn masks_secrets_across_chunk_boundaries() {
         let text = b"a hunter2! hunter, key: line one\nline two.\n";
         for size in 1..text.len() {
             let mut mask = Mask::new([&b"hunter2\n"[..], b"line one\nline two", b"abc"]);

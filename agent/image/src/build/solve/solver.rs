@@ -1,5 +1,5 @@
-//! Solves a Dockerfile for one platform: all stages that the target needs begin at once, and wait for each other
-//! where one uses another. What works at the same time is bounded by the host's cores.
+//! Executes a Dockerfile for one platform. All required stages start concurrently and wait for
+//! their dependencies. Parallelism is limited by the number of CPU cores.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -30,62 +30,64 @@ use crate::store::assemble::configuration_for;
 use crate::store::{ImageStore, Inner};
 use crate::task::cancel::Stop;
 
-/// The image that has nothing, as Dockerfiles know it.
+/// The name of the empty base image.
 const SCRATCH: &str = "scratch";
 
-/// What all steps of a build share.
+/// The state shared by all steps of a build.
 pub(in crate::build) struct Solver {
     pub(in crate::build) store: Arc<Inner>,
     pub(in crate::build) runner: Arc<dyn Runner>,
     pub(in crate::build) spec: Arc<BuildSpec>,
     pub(in crate::build) file: Arc<Dockerfile>,
     pub(in crate::build) plan: Plan,
-    /// What the image is for.
+    /// The target platform.
     pub(in crate::build) platform: Platform,
-    /// By name; the main one has none.
+    /// Build contexts by name. The main context has the empty name.
     pub(in crate::build) contexts: Arc<BTreeMap<String, Opened>>,
-    /// Names that mean images.
+    /// Named contexts that refer to images.
     pub(in crate::build) images: Arc<BTreeMap<String, String>>,
     pub(in crate::build) logins: Logins,
-    /// Where what the Dockerfile names may be.
+    /// The SSRF policy for URLs in the Dockerfile.
     pub(in crate::build) reach: Reach,
-    /// Sockets of ssh agents, as this host sees them.
+    /// SSH agent sockets by ID.
     pub(in crate::build) ssh: Arc<BTreeMap<String, crate::build::HostSocket>>,
     pub(in crate::build) report: Report,
     pub(in crate::build) stop: Stop,
-    /// Permits to work.
+    /// Limits the number of steps that execute concurrently.
     pub(in crate::build) turns: Arc<Semaphore>,
-    /// Permits to hash a layer. A copy of holes is made at once, and takes minutes to hash.
+    /// Limits concurrent layer hashing. A sparse file is copied instantly but can take minutes to
+    /// hash.
     pub(in crate::build) hashing: Arc<Semaphore>,
-    /// Permits to begin a step, and so to hold descriptors and memory. Who has one waits for no stage.
+    /// Limits the number of started steps, which hold descriptors and memory. To avoid deadlock, a
+    /// holder never waits for a stage.
     pub(in crate::build) begun: Semaphore,
-    /// Those of the images that are used.
+    /// The layers of the images that the build uses.
     pub(in crate::build) layers: Arc<Known>,
-    /// Permits to fetch what a Dockerfile names. Each takes a thread of the agent's for as long as a server likes, or the
-    /// memory of an image's documents.
+    /// Limits concurrent fetches. Each can block a thread for as long as the server stalls, or hold
+    /// image metadata in memory.
     pub(in crate::build) fetches: Semaphore,
-    /// By the stages' numbers, once they are done.
+    /// The result of each stage by index, set when the stage completes.
     pub(in crate::build) stages: Vec<watch::Sender<Option<Arc<Stage>>>>,
-    /// Takes the numbers of stages that the plan does not have.
+    /// Requests stages that are not in the plan, by index.
     pub(in crate::build) further: mpsc::UnboundedSender<usize>,
     pub(in crate::build) twins: Arc<OwnTwins>,
     pub(in crate::build) shared: Arc<SharedState>,
-    /// Results that are being remembered.
+    /// Background tasks that write step results to the cache.
     pub(in crate::build) kept: Arc<Mutex<Vec<JoinHandle<()>>>>,
-    /// All results, for those who pass them on.
+    /// All step results, for cache export.
     pub(in crate::build) told: Steps,
-    /// What this build's cache images say.
+    /// Results imported with `--cache-from`.
     pub(in crate::build) imported: Arc<Imported>,
-    /// Closed when nobody waits for the build any more.
+    /// Closed when the build finishes or is cancelled.
     pub(in crate::build) here: watch::Receiver<()>,
     pub(in crate::build) now: SystemTime,
 }
 
-/// A stage that is done.
+/// A completed stage.
 pub(in crate::build) struct Stage {
     pub(in crate::build) state: StageState,
     pub(in crate::build) files: Files,
-    /// The beginning of its image's configuration.
+    /// The platform fields of the image config.
     pub(in crate::build) document: Map<String, Value>,
     pub(in crate::build) history: Vec<Past>,
     pub(in crate::build) platform: Platform,
@@ -94,7 +96,7 @@ pub(in crate::build) struct Stage {
 /// An entry of an image's history.
 #[derive(Clone)]
 pub(in crate::build) enum Past {
-    /// As the base image has it.
+    /// An entry inherited from the base image.
     Base(Value),
     Own {
         created_by: String,
@@ -104,7 +106,7 @@ pub(in crate::build) enum Past {
 }
 
 impl Past {
-    /// Bytes that it takes, roughly.
+    /// Returns the approximate memory used by the entry, in bytes.
     pub(in crate::build) fn size(&self) -> usize {
         let text = match self {
             Self::Base(entry) => entry.to_string().len(),
@@ -114,7 +116,7 @@ impl Past {
     }
 }
 
-/// What a stage begins with.
+/// The base image of a stage.
 pub(in crate::build) struct Base {
     pub(in crate::build) config: RunConfig,
     pub(in crate::build) document: Map<String, Value>,
@@ -123,7 +125,8 @@ pub(in crate::build) struct Base {
 }
 
 impl Solver {
-    /// Builds the target. `wanted` has what comes by [`Self::further`]. Dropped, all of it stops.
+    /// Builds the target stage. `wanted` receives the stages requested through [`Self::further`].
+    /// Dropping the future cancels all stages.
     pub(in crate::build) async fn solve(
         self: &Arc<Self>,
         mut wanted: mpsc::UnboundedReceiver<usize>,
@@ -135,7 +138,7 @@ impl Solver {
         }
         for (name, platform) in self.further_images() {
             let solver = Arc::clone(self);
-            // Whoever needs it finds it here, and says what is wrong if it is not.
+            // This is only a prefetch. The step that needs the image reports any error.
             work.spawn(async move {
                 let _ = solver.image(&name, &platform, |_| {}).await;
                 Ok(())
@@ -164,16 +167,16 @@ impl Solver {
         target.ok_or(BuildError::Stopped)
     }
 
-    /// Waits until what was made is remembered, so that the next build finds it.
+    /// Waits for pending cache writes so that the next build can use them.
     pub(in crate::build) async fn remember(&self) {
         let kept = std::mem::take(&mut *self.kept.lock().unwrap_or_else(PoisonError::into_inner));
         for one in kept {
-            // It has told its own error.
+            // The task logs its own errors.
             let _ = one.await;
         }
     }
 
-    /// Images that instructions name: they are pulled from the first moment as well.
+    /// Returns the images referenced by `--from` and mounts, so that they can be prefetched.
     fn further_images(&self) -> Vec<(String, Platform)> {
         let mut images = Vec::new();
         for &number in &self.plan.order {
@@ -198,9 +201,9 @@ impl Solver {
         Ok(())
     }
 
-    /// A stage, once it is done.
+    /// Waits for a stage to complete and returns it.
     pub(in crate::build) async fn built(&self, number: usize) -> Result<Arc<Stage>, BuildError> {
-        // An image can put off what needs a stage that nobody else does (ONBUILD).
+        // An ONBUILD trigger of a base image can require a stage that is not in the plan.
         if !self.plan.order.contains(&number) {
             let _ = self.further.send(number);
         }
@@ -209,14 +212,15 @@ impl Solver {
         stage.clone().ok_or(BuildError::Stopped)
     }
 
-    /// Waits until an instruction of a stage may begin. Thousands can wait at once, so none takes anything before.
+    /// Waits for the stages that `instruction` depends on, then for a permit to start. Thousands of
+    /// steps can be waiting, so they must not acquire resources earlier.
     pub(in crate::build) async fn admit(
         &self,
         stage: usize,
         instruction: &Instruction,
     ) -> Result<SemaphorePermit<'_>, BuildError> {
         for from in named_by(instruction) {
-            // What is wrong with a name, the step tells.
+            // The step itself reports invalid references.
             if let Ok(Origin::Stage(number)) = self.plan.origin(stage, from, &instruction.place) {
                 self.built(number).await?;
             }
@@ -224,7 +228,8 @@ impl Solver {
         self.begun.acquire().await.map_err(|_| BuildError::Stopped)
     }
 
-    /// An image that is here, or that its registry has. A context can be `scratch` as well.
+    /// Loads a base image, pulling it if necessary. Also accepts `scratch`, which a named context
+    /// may refer to.
     pub(in crate::build) async fn image(
         &self,
         name: &str,
@@ -245,7 +250,8 @@ impl Solver {
                 let reference: Reference = name.parse()?;
                 let images = ImageStore { inner: Arc::clone(store) };
                 let is_pulled = store.catalog.current().pulled(&reference).is_some();
-                // The image of another platform does not get the tag, nor does any take it from one that was made here.
+                // Pull by digest so that the tag is neither moved to another platform's image nor
+                // taken from a locally built image.
                 let is_other = own.is_some() || Platform::host().rank(platform).is_none();
                 let is_made =
                     !is_pulled && store.catalog.current().by_reference(&reference).is_some();
@@ -275,7 +281,7 @@ impl Solver {
         store.blocking(name, move |store| base(store, &id, &layers)).await
     }
 
-    /// Where `--from` or `from=` leads, with all that is to be known of it.
+    /// Resolves a `--from` or mount `from=` value to its files.
     pub(in crate::build) async fn files_of(
         &self,
         stage: usize,
@@ -298,7 +304,7 @@ impl Solver {
         }
     }
 
-    /// A context by its name.
+    /// Returns the build context called `name`.
     pub(in crate::build) async fn context(
         &self,
         name: &str,
@@ -309,7 +315,7 @@ impl Solver {
             return Ok(Given::Files(image.files));
         }
         let context = self.contexts.get(name).cloned();
-        let context = context.ok_or_else(|| at(place)(format!("there is no context {name:?}")))?;
+        let context = context.ok_or_else(|| at(place)(format!("unknown build context {name:?}")))?;
         match context.wrong {
             Some(errors) => Err(errors.into()),
             None => Ok(Given::Context(context)),
@@ -317,7 +323,7 @@ impl Solver {
     }
 }
 
-/// The stages, images and contexts that an instruction takes files from.
+/// Returns the stages, images and contexts that `instruction` reads from.
 fn named_by(instruction: &Instruction) -> Vec<&String> {
     match &instruction.kind {
         Kind::Copy(copy) => copy.from.iter().collect(),
@@ -332,7 +338,7 @@ pub(in crate::build) enum Given {
     Context(Opened),
 }
 
-/// An image that is here, as a stage begins with it.
+/// Loads a locally stored image as a stage base.
 fn base(store: &Arc<Inner>, id: &Digest, known: &Known) -> Result<Base, ImageError> {
     let bytes = store.content.read_blob(id)?;
     let broken =
@@ -361,7 +367,7 @@ fn base(store: &Arc<Inner>, id: &Digest, known: &Known) -> Result<Base, ImageErr
     Ok(Base { config, document, files, history: matching(history, created, layers.len()) })
 }
 
-/// A history with as many layers as there are: not every tool writes one.
+/// Pads or replaces the history so that it matches the number of layers. Some tools omit it.
 fn matching(history: Vec<Value>, created: Option<Value>, layers: usize) -> Vec<Past> {
     let has_layer =
         |entry: &&Value| entry.get("empty_layer").and_then(Value::as_bool) != Some(true);

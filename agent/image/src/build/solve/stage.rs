@@ -1,4 +1,4 @@
-//! One stage: its instructions, one after the other.
+//! Executes the instructions of one stage in order.
 
 use std::path::Path;
 use std::sync::{Arc, PoisonError};
@@ -32,17 +32,17 @@ use crate::store::Made;
 use crate::store::assemble::configuration_for;
 use crate::task::blocking::aside;
 
-/// What a stopped build has finished is remembered, if its digest is known so soon.
+/// How long a cancelled build waits for layer digests in order to cache its completed steps.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// A stage under way.
+/// A stage that is being built.
 pub(in crate::build) struct Work<'a> {
     pub(in crate::build) solver: &'a Arc<Solver>,
     pub(in crate::build) number: usize,
     pub(in crate::build) state: StageState,
     pub(in crate::build) files: Files,
     pub(in crate::build) platform: Platform,
-    /// Its steps run again, whatever is known of them.
+    /// Whether the stage ignores cached results.
     pub(in crate::build) is_fresh: bool,
     document: Map<String, Value>,
     history: Vec<Past>,
@@ -50,7 +50,7 @@ pub(in crate::build) struct Work<'a> {
     pub(in crate::build) names: Names,
 }
 
-/// What steps are called: `[build 2/5] RUN make`.
+/// Generates step names such as `[build 2/5] RUN make`.
 #[derive(Clone)]
 pub(in crate::build) struct Names {
     stage: String,
@@ -66,13 +66,13 @@ impl Names {
     }
 }
 
-/// Whether an instruction is a step of its own.
+/// Returns whether `instruction` is a build step, meaning that it can change the filesystem.
 pub(in crate::build) fn is_step(instruction: &Instruction) -> bool {
     matches!(instruction.kind, Kind::Run(_) | Kind::Copy(_) | Kind::Add(_) | Kind::Workdir(_))
 }
 
 impl<'a> Work<'a> {
-    /// Finds what the stage begins with.
+    /// Resolves the stage's base and creates its initial state.
     pub(in crate::build) async fn begin(
         solver: &'a Arc<Solver>,
         number: usize,
@@ -160,7 +160,7 @@ impl<'a> Work<'a> {
         })
     }
 
-    /// Follows all instructions, one after the other but for those that need nothing of the ones before.
+    /// Executes all instructions in order, except that `--link` steps start early.
     pub(in crate::build) async fn finish(mut self) -> Result<Stage, BuildError> {
         let solver = self.solver;
         let triggers = std::mem::take(&mut self.triggers);
@@ -181,7 +181,7 @@ impl<'a> Work<'a> {
         Ok(Stage { state, files, document, history, platform })
     }
 
-    /// The same stage at an instruction, without any files.
+    /// Returns a copy of this stage with the given state and no layers.
     pub(in crate::build) fn bare(&self, state: StageState) -> Self {
         Self {
             solver: self.solver,
@@ -203,7 +203,8 @@ impl<'a> Work<'a> {
         early: Option<Coming>,
     ) -> Result<(), BuildError> {
         aside(|| self.state.apply(instruction))?;
-        // Else no other task of this thread, nor the end of the build, has a turn among those that are no steps.
+        // Yield so that a long run of metadata instructions cannot starve other tasks or delay
+        // cancellation.
         tokio::task::yield_now().await;
         let created_by = instruction.original.clone();
         if !is_step(instruction) {
@@ -219,19 +220,21 @@ impl<'a> Work<'a> {
         if let Some(layer) = done.layer {
             if self.files.is_full() {
                 let why = format!(
-                    "an image has {MAX_LAYERS} layers at the most: join steps, or copy from this stage to a new one"
+                    "an image can have at most {MAX_LAYERS} layers; combine steps, or copy the \
+                     result into a new stage"
                 );
                 return Err(instruction.place.error(why).into());
             }
             self.files = self.files.with(layer);
         }
-        // What changes nothing is in no cache, and its time would make another image with each build.
+        // A step without changes may not be cached, so a timestamp would give every build a
+        // different image ID.
         let created = has_layer.then_some(done.created);
         self.history.push(Past::Own { created_by, created, has_layer });
         Ok(())
     }
 
-    /// Does a step, and tells of it.
+    /// Executes a step and reports its progress.
     pub(in crate::build) async fn step(
         &self,
         instruction: &Instruction,
@@ -287,7 +290,7 @@ impl<'a> Work<'a> {
         let (mut sources, mut fetched) = (Vec::new(), 0);
         for text in &add.files.sources {
             if fetched == MOST_OPENED {
-                let why = format!("an ADD has {MOST_OPENED} addresses at the most: use several");
+                let why = format!("ADD supports at most {MOST_OPENED} URLs; split it into several instructions");
                 return Err(at(text.place())(why));
             }
             let path = text.expand(scope)?;
@@ -313,7 +316,7 @@ impl<'a> Work<'a> {
                 let _turn = self.solver.fetches.acquire().await;
                 let got = fetch::download(store, &path, None, checksum.as_ref(), reach).await;
                 let (opened, name) = got.map_err(failed)?;
-                // Its name is no pattern.
+                // Neutralize glob characters in the file name.
                 let path = name.replace(['*', '?', '[', '\\'], "?");
                 let unpacks = add.unpack.unwrap_or(false);
                 sources.push(Wanted { path, unpacks, ..all_of(opened) });
@@ -321,7 +324,7 @@ impl<'a> Work<'a> {
                 continue;
             }
             if checksum.is_some() {
-                let why = "--checksum is for what comes from an address";
+                let why = "--checksum is only supported for URL and Git sources";
                 return Err(at(text.place())(why));
             }
             let given = self.solver.context("", place).await?;
@@ -333,7 +336,7 @@ impl<'a> Work<'a> {
         self.copy_files(instruction, put, None, step).await
     }
 
-    /// WORKDIR makes the folder, for whoever runs in it.
+    /// Creates the WORKDIR directory, owned by the current user.
     async fn make_working_dir(
         &self,
         instruction: &Instruction,
@@ -346,7 +349,7 @@ impl<'a> Work<'a> {
         self.lay(instruction, Vec::new(), step, work).await
     }
 
-    /// What a COPY reads, and its digests where it is an image's or a stage's.
+    /// Opens a COPY source. Also returns its layers if it is an image or a stage.
     pub(in crate::build) async fn origin(
         &self,
         given: Given,
@@ -408,7 +411,8 @@ impl<'a> Work<'a> {
         })
     }
 
-    /// COPY and ADD. `content`: what is copied, where all of it has digests.
+    /// Executes COPY or ADD. `content` holds the source layers when copying from an image or a
+    /// stage.
     async fn copy_files(
         &self,
         instruction: &Instruction,
@@ -416,9 +420,10 @@ impl<'a> Work<'a> {
         content: Option<Files>,
         step: &mut Step,
     ) -> Result<Done, BuildError> {
-        // An image that it is copied from may be removed meanwhile.
+        // Keep the source layers leased in case their image is removed.
         let _held = content.clone();
-        // Where it is known what both sides are, nothing need be read to see that it was done before.
+        // If the source and destination digests are known, the cache can be checked without reading
+        // any files.
         let mut keys = Vec::new();
         let image = if put.image.is_none() { Files::default() } else { self.files.clone() };
         if let Some(content) = content.filter(Files::is_settled)
@@ -456,20 +461,20 @@ impl<'a> Work<'a> {
         }
     }
 
-    /// A result that was kept.
+    /// Looks up a cached step result.
     pub(in crate::build) async fn find(
         &self,
         keys: Vec<Digest>,
     ) -> Result<Option<Done>, BuildError> {
         let (mason, store) = (self.mason(keys, ""), &self.solver.store);
-        // To look takes less than to have a thread do it.
+        // The lookup is cheaper than a thread handoff unless a cache write is in progress.
         if !store.writes_step() {
             return Ok(mason.find());
         }
         Ok(store.blocking("the build cache", move |_| Ok(mason.find())).await?)
     }
 
-    /// Makes a layer of files on a thread, and remembers it.
+    /// Builds a layer on a blocking thread and caches the result.
     async fn lay(
         &self,
         instruction: &Instruction,
@@ -491,7 +496,8 @@ impl<'a> Work<'a> {
         Ok(done)
     }
 
-    /// Keeps a result once its digest is known; the build waits for that at its end.
+    /// Caches a result in the background once its digest is known. The build waits for this before
+    /// it returns.
     pub(in crate::build) fn remember(
         &self,
         instruction: &Instruction,
@@ -504,7 +510,7 @@ impl<'a> Work<'a> {
         self.remember_as(instruction.original.clone(), told, about, layer, created, keys);
     }
 
-    /// The same for what no instruction says by itself. It is added to `told`.
+    /// Caches a result in the background under a custom description, and adds its record to `told`.
     pub(in crate::build) fn remember_as(
         &self,
         description: String,
@@ -526,7 +532,7 @@ impl<'a> Work<'a> {
             store.blocking("the build cache", move |store| store.keep_step(&keys, made)).await
         };
         let mut here = self.solver.here.clone();
-        // Nobody sends anything: it ends with the build.
+        // Nothing is sent on this channel. It closes when the build ends.
         let given_up = async move {
             while here.changed().await.is_ok() {}
             tokio::time::sleep(PATIENCE).await;
@@ -535,7 +541,7 @@ impl<'a> Work<'a> {
             tokio::select! {
                 done = work => {
                     if let Err(error) = done {
-                        tracing::warn!(%error, "a step's result is not remembered");
+                        tracing::warn!(%error, "cannot cache build step result");
                     }
                 }
                 () = given_up => {}
@@ -544,7 +550,8 @@ impl<'a> Work<'a> {
         self.solver.kept.lock().unwrap_or_else(PoisonError::into_inner).push(task);
     }
 
-    /// When what is made now is said to have been made.
+    /// Returns the creation time for new layers: `SOURCE_DATE_EPOCH` if set, otherwise the current
+    /// time.
     pub(in crate::build) fn created(&self) -> SystemTime {
         match self.solver.spec.source_date_epoch.map(u64::try_from) {
             Some(Ok(epoch)) => UNIX_EPOCH + Duration::from_secs(epoch),
@@ -559,7 +566,8 @@ impl<'a> Work<'a> {
     }
 }
 
-/// A context that a stage begins with: an image, or a folder that becomes one.
+/// Creates a stage base from a named context: either an image, or a directory that is copied into a
+/// layer.
 async fn begin_with_context(
     solver: &Arc<Solver>,
     name: &str,

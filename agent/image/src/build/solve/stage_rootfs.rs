@@ -1,4 +1,5 @@
-//! The files of a stage, as far as it has come: layers, whose digests may still be on their way.
+//! The root filesystem of a stage in progress: a stack of layers whose digests may still be
+//! pending.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,20 +14,20 @@ use crate::oci::digest::Digest;
 use crate::oci::manifest::MAX_LAYERS;
 use crate::store::{Inner, Lease};
 
-/// Cheap to clone.
+/// A stack of layers. Cheap to clone.
 #[derive(Clone, Default)]
 pub(in crate::build) struct Files {
-    /// The lowest first.
+    /// The layers, lowest first.
     layers: Vec<Arc<Layer>>,
-    /// Of a part of a context: the key of what is in it, for which the files' times don't count.
+    /// For files mounted from a context, a content key that ignores timestamps.
     contents: Option<Digest>,
 }
 
-/// A layer that is here for as long as this is.
+/// A layer that is leased for the lifetime of this value.
 pub(in crate::build) struct Layer {
-    /// What the store knows it by from the beginning.
+    /// The layer's ID in the store, available before its diff ID.
     name: Digest,
-    /// By its digest, with what keeps it under that name.
+    /// The diff ID and a lease on it, once hashing has finished.
     settled: watch::Receiver<Option<Settled>>,
     _lease: Lease,
 }
@@ -34,7 +35,7 @@ pub(in crate::build) struct Layer {
 type Settled = Result<(Digest, Option<Arc<Lease>>), ImageError>;
 
 impl Layer {
-    /// One that was here before; none when it has gone.
+    /// Leases an existing layer. Returns `None` if it is no longer in the store.
     pub(in crate::build) fn known(store: &Arc<Inner>, diff_id: &Digest) -> Option<Arc<Self>> {
         let lease = Lease::new(store, vec![diff_id.clone()]);
         store.content.layer_size(diff_id)?;
@@ -42,8 +43,8 @@ impl Layer {
         Some(Arc::new(Self { name: diff_id.clone(), settled, _lease: lease }))
     }
 
-    /// One that was just made. Its digest is found in the background, as long as somebody has the layer,
-    /// with one of its build's permits for `hashing`.
+    /// Wraps a new layer and computes its diff ID in the background under a `hashing` permit.
+    /// Hashing stops if the layer is dropped.
     pub(in crate::build) fn made(
         store: &Arc<Inner>,
         name: Digest,
@@ -75,12 +76,12 @@ impl Layer {
     }
 }
 
-/// The layers of a build's images, each once, however often the Dockerfile names them.
+/// The image layers used by a build, deduplicated by diff ID.
 #[derive(Default)]
 pub(in crate::build) struct Known(Mutex<BTreeMap<Digest, Arc<Layer>>>);
 
 impl Known {
-    /// Layers that are here; none when one has gone.
+    /// Leases the given layers. Returns `None` if any of them is no longer in the store.
     pub(in crate::build) fn files(&self, store: &Arc<Inner>, diff_ids: &[Digest]) -> Option<Files> {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let layer = |diff_id: &Digest| match known.entry(diff_id.clone()) {
@@ -92,7 +93,7 @@ impl Known {
 }
 
 impl Files {
-    /// A part of a context, in a layer that this node has made for the key `contents`.
+    /// Wraps a layer of context files that this node created for the content key `contents`.
     pub(in crate::build) fn of_context(
         layer: Option<Arc<Layer>>,
         contents: Option<Digest>,
@@ -100,7 +101,7 @@ impl Files {
         Self { layers: layer.into_iter().collect(), contents }
     }
 
-    /// Whether no image can have one more layer.
+    /// Returns whether the maximum number of layers has been reached.
     pub(in crate::build) fn is_full(&self) -> bool {
         self.layers.len() >= MAX_LAYERS
     }
@@ -111,17 +112,17 @@ impl Files {
         Self { layers, contents: None }
     }
 
-    /// What the store knows them by.
+    /// Returns the store IDs of the layers.
     pub(in crate::build) fn names(&self) -> Vec<Digest> {
         self.layers.iter().map(|layer| layer.name.clone()).collect()
     }
 
-    /// Whether nobody has to wait for [`Self::key`].
+    /// Returns whether [`Self::key`] would return without waiting.
     pub(in crate::build) fn is_settled(&self) -> bool {
         self.contents.is_some() || self.layers.iter().all(|layer| layer.settled.borrow().is_some())
     }
 
-    /// What the cache knows them by; waits for it.
+    /// Returns the digests that identify these files in cache keys, waiting for pending hashes.
     pub(in crate::build) async fn key(&self) -> Result<Vec<Digest>, ImageError> {
         match &self.contents {
             Some(contents) => Ok(vec![contents.clone()]),
@@ -129,7 +130,7 @@ impl Files {
         }
     }
 
-    /// The digests; waits for them.
+    /// Returns the diff IDs of the layers, waiting for pending hashes.
     pub(in crate::build) async fn diff_ids(&self) -> Result<Vec<Digest>, ImageError> {
         let mut all = Vec::with_capacity(self.layers.len());
         for layer in &self.layers {
@@ -138,7 +139,7 @@ impl Files {
         Ok(all)
     }
 
-    /// Where they are, the topmost first.
+    /// Returns the layer directories, topmost first.
     pub(in crate::build) fn folders(&self, store: &Inner) -> Result<Vec<PathBuf>, ImageError> {
         let mut seen = BTreeSet::new();
         let distinct = self.layers.iter().rev().filter(|layer| seen.insert(&layer.name));

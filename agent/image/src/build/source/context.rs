@@ -1,4 +1,4 @@
-//! Where files come from that no image has: folders that callers hold open, archives, repositories.
+//! Opens build contexts: local and remote directories, archives and Git repositories.
 
 use std::any::Any;
 use std::io::{self, BufReader, Read};
@@ -32,46 +32,47 @@ const PIECE: usize = 256 << 10;
 const PIECES: usize = 8;
 const IGNORE: &str = ".dockerignore";
 
-/// A context as the caller gives it.
+/// A build context as supplied by the client.
 pub enum Context {
-    /// A folder that he holds open. It is read in place, and only what the build asks for.
+    /// A directory that a local client holds open. Only the files that the build needs are read, in
+    /// place.
     Held {
-        /// Where his descriptor is to be seen: `/proc/PID/fd/N`.
+        /// The path of the client's descriptor: `/proc/PID/fd/N`.
         path: PathBuf,
-        /// Which folder it has to be (stat(2)).
+        /// The expected device number of the directory (stat(2)).
         device: u64,
-        /// The same.
+        /// The expected inode number of the directory.
         inode: u64,
-        /// As people call it.
+        /// The directory name to show in messages.
         name: String,
-        /// The host's folders that containers have had.
+        /// The host directories that containers have had write access to.
         written: Written,
     },
-    /// A folder on another host.
+    /// A directory on another host.
     Listed(Listed),
     /// An archive, plain or compressed with gzip, bzip2, xz or zstd.
     Archive(Box<dyn AsyncRead + Send + Unpin>),
-    /// An archive at an address, or a git repository: `https://….git#BRANCH:FOLDER`.
+    /// The URL of an archive or a Git repository, such as `https://….git#BRANCH:DIR`.
     Url(String),
     /// The files of an image.
     Image(String),
 }
 
-/// One that can be read.
+/// A build context that is ready to be read.
 #[derive(Clone)]
 pub(in crate::build) struct Opened {
     pub(in crate::build) origin: Origin,
     pub(in crate::build) ignore: Arc<Ignore>,
-    /// What is wrong with what it leaves out: whoever uses it is told.
+    /// Errors in `.dockerignore`, reported when the context is used.
     pub(in crate::build) wrong: Option<Errors>,
-    /// It is a Dockerfile and nothing else.
+    /// Whether the context consists of only a Dockerfile.
     pub(in crate::build) is_script: bool,
-    /// Where it was put: gone with this.
+    /// Keeps the context's backing storage alive until dropped.
     _held: Option<Arc<dyn Any + Send + Sync>>,
 }
 
 impl Opened {
-    /// One without files.
+    /// Creates an empty context.
     pub(in crate::build) fn empty() -> Self {
         let origin = Origin { tree: Tree::empty(), keeps_owners: false, replaces: false };
         Self { origin, ignore: Arc::default(), wrong: None, is_script: false, _held: None }
@@ -83,7 +84,8 @@ impl Opened {
         Self { origin, ignore: Arc::default(), wrong: None, is_script: false, _held: held }
     }
 
-    /// The same with what is left out of it: by `text`, else by its own file, which a Dockerfile can have for itself.
+    /// Loads the ignore rules from `text`, `<dockerfile>.dockerignore` or `.dockerignore`, in that
+    /// order.
     pub(in crate::build) fn ignoring(
         mut self,
         text: Option<&str>,
@@ -110,7 +112,7 @@ impl Opened {
     }
 }
 
-/// Opens a context; none for an image, which is for others to find.
+/// Opens a build context. Image contexts are rejected and must be resolved by the caller.
 pub(in crate::build) async fn open(
     store: &Arc<Inner>,
     name: &str,
@@ -125,15 +127,15 @@ pub(in crate::build) async fn open(
         }
         Context::Listed(folder) => {
             let copied = context_sync::open(store, name, folder, &spec.secrets, report).await;
-            copied.map_err(|error| BuildError::Context(format!("the context's copy: {error}")))
+            copied.map_err(|error| BuildError::Context(format!("cannot sync the build context: {error}")))
         }
         Context::Archive(reader) => {
             let unpacked = unpack(store, reader).await;
-            unpacked.map_err(|error| BuildError::Context(format!("the context's archive: {error}")))
+            unpacked.map_err(|error| BuildError::Context(format!("cannot extract the build context archive: {error}")))
         }
         Context::Url(url) => {
             let fetched = fetch::context(store, &url, builtin_args::keeps_git(spec), reach).await;
-            fetched.map_err(|error| BuildError::Context(format!("the context {url}: {error}")))
+            fetched.map_err(|error| BuildError::Context(format!("cannot fetch build context {url}: {error}")))
         }
         Context::Image(name) => Err(BuildError::Context(format!("{name} is an image"))),
     }
@@ -147,7 +149,7 @@ fn hold(
 ) -> Result<Opened, BuildError> {
     let not_held = |_| BuildError::NotHeld(name.to_owned());
     let folder = Folder::at(path).map_err(not_held)?;
-    // Another process may have come to his number, or he may have closed it.
+    // The PID may have been reused, or the client may have closed the descriptor.
     let found = folder.stat().map_err(not_held)?;
     if (found.st_dev, found.st_ino) != identity {
         return Err(BuildError::NotHeld(name.to_owned()));
@@ -159,7 +161,7 @@ fn hold(
     Ok(opened)
 }
 
-/// Unpacks an archive that comes from elsewhere.
+/// Extracts a streamed archive into a temporary context.
 pub(in crate::build) async fn unpack(
     store: &Arc<Inner>,
     reader: impl AsyncRead + Unpin + Send,
@@ -167,7 +169,7 @@ pub(in crate::build) async fn unpack(
     receive(store, reader, extract).await
 }
 
-/// Has a thread take what comes from elsewhere, which ends when nobody waits for it any more.
+/// Streams `reader` to `work` on a blocking thread. Dropping the future cancels the work.
 pub(in crate::build) async fn receive<T: Send + 'static>(
     store: &Arc<Inner>,
     reader: impl AsyncRead + Unpin + Send,
@@ -184,7 +186,8 @@ pub(in crate::build) async fn receive<T: Send + 'static>(
     done
 }
 
-/// Unpacks an archive, compressed or not. Nothing of it lies outside of its folder.
+/// Extracts a plain or compressed archive into a staging directory. Entries cannot escape the
+/// directory.
 pub(in crate::build) fn extract(
     store: &Inner,
     packed: impl Read,
@@ -197,14 +200,14 @@ pub(in crate::build) fn extract(
     staged(staging, &root)
 }
 
-/// The same for a plain one, into a folder that is there, over what is in it.
+/// Extracts an uncompressed archive into an existing directory, overwriting files.
 pub(in crate::build) fn extract_to(
     store: &Inner,
     plain: impl Read,
     root: &Path,
     stop: &Stop,
 ) -> io::Result<()> {
-    // However short it is, it can hold zeros for hours.
+    // Keep the read cancellable: a tiny archive can take hours to decompress.
     let plain = stop.around(plain);
     let mut archive = Archive::new(BufReader::with_capacity(PIECE, plain));
     let extracted = extract_files(&mut archive, root).map(drop).map_err(LayerError::from);
@@ -217,7 +220,7 @@ pub(in crate::build) fn extract_to(
     })
 }
 
-/// Makes a folder of the store's a context, which goes with it.
+/// Creates a context from a staging directory, which is removed when the context is dropped.
 pub(in crate::build) fn staged(staging: Staging, folder: &Path) -> io::Result<Opened> {
     Ok(Opened::of(Folder::at(folder)?, Some(Arc::new(staging))))
 }

@@ -1,9 +1,9 @@
-//! Contexts on another host. The node keeps a copy of each from build to build: the caller lists what is there now, is told
-//! what the copy lacks, and sends an archive of that.
+//! Incrementally syncs a build context from another host. The node keeps a mirror between builds.
+//! The client lists its files, learns which the mirror lacks, and sends those as an archive.
 //!
-//! The copy holds no file but by its version, which the caller makes of what changes when the file does. The versions are
-//! written down once the copy is whole, and count until the host boots again: its disk may not have all by then.
-//! A file that holds one of the build's secrets is in it only while that build runs.
+//! Each mirrored file has a client-supplied version that changes whenever the file does. Versions
+//! are saved once the mirror is complete and are invalidated by a reboot, because the data is not
+//! fsynced. A file that contains a build secret is removed when the build ends.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -27,29 +27,30 @@ use crate::store::{Held, Inner, boot};
 
 const FILES: &str = "files";
 const VERSIONS: &str = "versions";
-/// Entries of a list that count, some 60 MB of memory. Those after them are always missing.
+/// Maximum number of list entries to track, about 60 MB. Further entries are always reported as
+/// missing.
 const MOST: usize = 1_000_000;
-/// A copy with so many files that hold a secret goes as a whole.
+/// Number of files containing secrets at which the whole mirror is discarded.
 const MOST_SECRETS: usize = 100;
 
-/// The beginning of a SHA-256: as short for a long path as for a short one.
+/// A truncated SHA-256, which gives paths and versions a fixed size.
 type Short = [u8; 16];
 
-/// A folder of the caller's, as it comes from there.
+/// A context directory streamed from a remote client.
 pub struct Listed {
-    /// The same for the same folder in each build: its host and path.
+    /// An identifier that is stable across builds: the client's host and path.
     pub name: String,
-    /// All that is in it, in pieces.
+    /// The directory listing, in batches.
     pub files: mpsc::Receiver<Vec<ListedFile>>,
-    /// All that is no regular file, and those files that he is told are missing.
+    /// An archive of the files that the mirror lacks and of all entries that are not regular files.
     pub archive: Box<dyn AsyncRead + Send + Unpin>,
 }
 
-/// The node's copy of one.
+/// The node's cached copy of a remote context.
 struct Mirror {
     held: Held,
     store: Arc<Inner>,
-    /// Its files that hold a secret.
+    /// The mirrored files that contain a build secret.
     secrets: Vec<PathBuf>,
 }
 
@@ -58,7 +59,7 @@ impl Drop for Mirror {
         let root = self.held.path.join(FILES);
         let is_harmless = self.secrets.len() < MOST_SECRETS
             && self.secrets.iter().all(|path| fs::remove_file(root.join(path)).is_ok());
-        // Half of one is of no use, and may be what has filled the disk.
+        // A partial mirror is useless and may be the reason the disk is full.
         if !is_harmless || !self.held.path.join(VERSIONS).exists() {
             let _ = self.store.content.janitor().discard(&root);
         }
@@ -74,12 +75,12 @@ struct List {
 struct Item {
     number: usize,
     is_folder: bool,
-    /// None: a change might not show.
+    /// The file's version, or `None` if changes cannot be detected reliably.
     version: Option<Short>,
 }
 
 fn short(bytes: &[u8]) -> Short {
-    Sha256::digest(bytes)[..size_of::<Short>()].try_into().expect("it is longer")
+    Sha256::digest(bytes)[..size_of::<Short>()].try_into().expect("slice has the length of the array")
 }
 
 impl List {
@@ -92,7 +93,8 @@ impl List {
         }
     }
 
-    /// Takes out of a copy what is not as it is listed. Returns a bit for each entry, which is set when the copy has it.
+    /// Removes entries that do not match the list from the mirror. Returns a bitmap of the listed
+    /// entries that are up to date.
     fn compare(&self, copy: &Path) -> io::Result<Vec<u8>> {
         let versions = take_versions(copy)?;
         let root = copy.join(FILES);
@@ -104,7 +106,7 @@ impl List {
             let path = short(entry.path.as_os_str().as_bytes());
             match (kind(&entry.found), self.by_path.get(&path)) {
                 (FileType::Directory, Some(Item { is_folder: true, .. })) => {
-                    // The archive adds those that it has now.
+                    // Clear the xattrs. The archive restores the current set.
                     let folder = entry.folder.plain(Path::new(&entry.name))?;
                     for name in attributes.of(&folder)?.keys() {
                         fremovexattr(&folder, OsStr::from_bytes(name))?;
@@ -125,7 +127,7 @@ impl List {
         Ok(kept)
     }
 
-    /// Writes down that a copy is as it is listed.
+    /// Saves the versions, marking the mirror as complete.
     fn keep_versions(&self, copy: &Path) -> io::Result<()> {
         let mut bytes = boot().into_bytes();
         for (path, item) in &self.by_path {
@@ -135,12 +137,12 @@ impl List {
     }
 }
 
-/// A short path of an entry: its own may be as long as paths can be, without that of the copy.
+/// Returns a short /proc path for `entry`. Its full path within the mirror could exceed PATH_MAX.
 fn by_folder(entry: &Entry) -> PathBuf {
     Path::new(&format!("/proc/self/fd/{}", entry.folder.as_fd().as_raw_fd())).join(&entry.name)
 }
 
-/// The files in a folder whose content is one of these, as far as [`MOST_SECRETS`].
+/// Finds up to [`MOST_SECRETS`] files under `top` whose contents equal a secret.
 fn holding(top: &Folder, secrets: &[BuildSecret]) -> io::Result<Vec<PathBuf>> {
     let (mut walk, mut found) = (Walk::new(top), Vec::new());
     while !secrets.is_empty()
@@ -159,7 +161,8 @@ fn holding(top: &Folder, secrets: &[BuildSecret]) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// The versions of a copy's files by their paths. They are gone from the disk then: the copy is about to change.
+/// Loads the mirror's versions by path hash, and deletes the version file because the mirror is
+/// about to change.
 fn take_versions(copy: &Path) -> io::Result<HashMap<Short, Short>> {
     let bytes = match fs::read(copy.join(VERSIONS)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(HashMap::new()),
@@ -172,7 +175,8 @@ fn take_versions(copy: &Path) -> io::Result<HashMap<Short, Short>> {
     Ok(shorts.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect())
 }
 
-/// Brings the node's copy up to date, which is this build's alone until it ends. `context`: what the build calls it.
+/// Updates the mirror and holds it exclusively until the build ends. `context` is the context's
+/// name in the build.
 pub(in crate::build) async fn open(
     store: &Arc<Inner>,
     context: &str,
@@ -186,7 +190,7 @@ pub(in crate::build) async fn open(
     }
     let held = store.hold_context(&listed.name).await.map_err(io::Error::other)?;
     let copy = Mirror { held, store: Arc::clone(store), secrets: Vec::new() };
-    // The threads have the copy, not this: they may outlast a build that is stopped.
+    // Move the mirror into the blocking tasks, because they may outlive a cancelled build.
     let compare =
         store.spawn(move |_| list.compare(&copy.held.path).map(|kept| (list, copy, kept)));
     let (list, mut copy, bits) = compare.await.map_err(io::Error::other)??;
@@ -220,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_keeps_only_what_it_is_known_to_have_as_it_is_listed() {
+    fn mirror_keeps_only_files_with_matching_versions() {
         let copy = tempfile::tempdir().unwrap();
         let (copy, root) = (copy.path(), copy.path().join(FILES));
         for path in ["a/same", "a/changed", "a/recent", "gone/file", "now-a-file/file"] {
@@ -242,7 +246,7 @@ mod tests {
         assert_eq!(now.compare(copy).unwrap(), [0b10]);
         let names = |folder: &Path| fs::read_dir(folder).unwrap().count();
         assert_eq!((names(&root), names(&root.join("a"))), (1, 1));
-        // The archive has never come: nothing is known of the copy.
+        // No archive arrived, so no version is known any more.
         assert_eq!(now.compare(copy).unwrap(), [0]);
     }
 }

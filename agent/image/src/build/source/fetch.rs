@@ -1,4 +1,5 @@
-//! What ADD and contexts name by an address: files over HTTP, and [git repositories](super::git).
+//! Fetches remote sources for ADD and build contexts: HTTP files and [Git
+//! repositories](super::git).
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -23,19 +24,19 @@ use crate::registry::{Reach, url_fetch};
 use crate::store::Inner;
 use crate::task::cancel::Stop;
 
-/// As in Docker.
+/// File mode of downloaded files, as in Docker.
 const DOWNLOADED: u32 = 0o600;
 const PIECE: usize = 256 << 10;
 const UNNAMED: &str = "__unnamed__";
-/// What a context's address says that is no archive.
+/// File name given to a downloaded context that is not an archive.
 const DOCKERFILE: &str = "Dockerfile";
 
-/// Whether a source of ADD is an address.
+/// Returns whether an ADD source is a URL or a Git repository.
 pub(in crate::build) fn is_address(text: &str) -> bool {
     text.starts_with("http://") || text.starts_with("https://") || Repository::parse(text).is_some()
 }
 
-/// A context at an address. `keeps_git`: with the history of a repository.
+/// Fetches a remote context. `keeps_git` preserves the `.git` directory of a repository.
 pub(in crate::build) async fn context(
     store: &Arc<Inner>,
     url: &str,
@@ -53,7 +54,7 @@ pub(in crate::build) async fn context(
     opened.map_err(io::Error::other)?
 }
 
-/// What a file is as a context: what is in it, or a Dockerfile alone when it is no archive.
+/// Extracts a downloaded file if it is an archive, and otherwise treats it as a Dockerfile.
 fn as_context(store: &Inner, stop: &Stop, mut found: Opened, name: &Path) -> io::Result<Opened> {
     match archive(&found.origin.tree, 0, name).map_err(io::Error::other)? {
         Some(file) => extract(store, file, stop),
@@ -64,7 +65,7 @@ fn as_context(store: &Inner, stop: &Stop, mut found: Opened, name: &Path) -> io:
     }
 }
 
-/// What a file is called that comes from an address: as that says, wherever it leads.
+/// Derives a file name from the original URL, regardless of redirects.
 fn name_of(url: &str) -> String {
     let url = Url::parse(url);
     let path = url.as_ref().map(Url::path).unwrap_or_default();
@@ -78,7 +79,8 @@ fn body(response: Response) -> impl AsyncRead + Unpin + Send {
     StreamReader::new(bytes.map_err(|error| io::Error::other(url_fetch::reason(&error))))
 }
 
-/// Downloads a file to a folder of its own; returns its name there. `checksum`: what it has to be.
+/// Downloads a file into a staging directory and verifies `checksum` if given. Returns the
+/// directory and the file name.
 pub(in crate::build) async fn download(
     store: &Arc<Inner>,
     url: &str,
@@ -110,7 +112,7 @@ pub(in crate::build) async fn download(
             })?;
         if let Some(want) = checksum.filter(|want| *want != got) {
             return Err(io::Error::other(format!(
-                "it is not what --checksum says: want {want}, got {got}"
+                "--checksum mismatch: expected {want}, got {got}"
             )));
         }
         file.set_permissions(fs::Permissions::from_mode(DOWNLOADED))?;
@@ -120,7 +122,7 @@ pub(in crate::build) async fn download(
     Ok((kept.await?, name))
 }
 
-/// Writes all of a source to a file; returns its digest, made as that of `like`.
+/// Copies `source` to `file` and returns its digest, using the algorithm of `like`.
 fn copy(mut source: impl Read, mut file: &File, like: Option<&Digest>) -> io::Result<Digest> {
     let (mut hasher, mut room) = (Hasher::for_digest(like), Room::new());
     let mut piece = vec![0; PIECE];
@@ -145,7 +147,7 @@ mod tests {
     use crate::store::ImageStore;
 
     #[test]
-    fn a_file_is_called_as_its_address_says() {
+    fn derives_file_name_from_url() {
         for (url, name) in [
             ("https://a.lan/v1/app.tar.gz?token=x", "app.tar.gz"),
             ("https://a.lan/a%20b/", "a b"),
@@ -157,7 +159,7 @@ mod tests {
         }
     }
 
-    /// Answers each request with a file.
+    /// Starts an HTTP server that responds to every request with `text`.
     async fn serve(text: &'static str) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}/dir/file", listener.local_addr().unwrap());
@@ -174,7 +176,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_download_is_what_its_checksum_says_or_nothing() {
+    async fn download_verifies_checksum_and_cleans_up() {
         let dir = tempfile::tempdir().unwrap();
         let store = ImageStore::open(dir.path(), RegistryConfig::default()).await.unwrap();
         let (url, reach) = (serve("text").await, Reach::new("127.0.0.1", Arc::new(|_| false)));

@@ -1,7 +1,8 @@
-//! Folders that git works in, and their end.
+//! Creates and cleans up Git's working directories.
 //!
-//! They are in the store, where no login and no container comes. Git runs as nobody, who can't come there either: so it has
-//! mounts of its own, with a `/tmp` that nobody else sees and its folder in that.
+//! They are inside the store, which local users and containers cannot access. Git runs as the
+//! `nobody` user and cannot access it either, so it gets a mount namespace with a private `/tmp`
+//! into which its directory is bind-mounted.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -18,32 +19,33 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use shoal_files::remove_tree;
 use tokio::process::{Child, Command};
 
-/// Nobody, on every Linux (systemd's documentation, "Users, Groups, UIDs and GIDs").
+/// The UID of the `nobody` user (systemd documentation, "Users, Groups, UIDs and GIDs").
 pub(in crate::build) const NOBODY: u32 = 65_534;
-/// Git's group, which neither Debian (policy, 9.2.2) nor systemd gives out. By it others who are nobody are kept from its
-/// files and its variables (ptrace(2), "Ptrace access mode checking").
+/// Git's GID, which neither Debian (policy 9.2.2) nor systemd assigns. It stops other processes
+/// that run as `nobody` from reading Git's files and environment (ptrace(2), "Ptrace access mode
+/// checking").
 pub(in crate::build) const GROUP: u32 = 65_529;
-/// For one that was killed to be gone.
+/// How long to wait for a killed process to exit.
 const PATIENCE: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
-/// How often those are looked for who were made while others were killed.
+/// Maximum number of kill passes. Processes can fork while others are being killed.
 const LOOKS: usize = 10;
 
-/// What git has of a workshop. The folder around it is not git's, which could put something else in its place, to be read
-/// as root.
+/// The subdirectory that Git owns. Git must not own its parent, or it could swap in a path that the
+/// agent then reads as root.
 const WITHIN: &str = "files";
-/// Where git sees the workshop.
+/// The directory under which the working directory appears in Git's mount namespace.
 const SEEN_IN: &str = "/tmp";
 
-/// A folder that nobody else's files are in, gone with this.
+/// A private working directory for Git, removed on drop.
 pub(in crate::build) struct Workshop {
-    /// For git.
+    /// The checkout directory, owned by Git.
     path: PathBuf,
-    /// What it is in.
+    /// The parent of the checkout directory, owned by the agent.
     folder: PathBuf,
 }
 
 impl Workshop {
-    /// `all`: the store's folder for them.
+    /// Creates a working directory under `all`.
     pub(in crate::build) fn new(all: &Path) -> io::Result<Self> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
@@ -63,7 +65,7 @@ impl Workshop {
         &self.path
     }
 
-    /// Starts a program in it, as nobody.
+    /// Spawns `command` in the directory as `nobody`, in a private mount namespace.
     pub(in crate::build) fn spawn(&self, command: &mut Command) -> io::Result<Child> {
         let seen = seen(&self.folder);
         command.current_dir(seen.join(WITHIN));
@@ -74,7 +76,8 @@ impl Workshop {
         let apart = || {
             unshare(CloneFlags::CLONE_NEWNS)?;
             mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
-            // The store may be in what is about to be hidden.
+            // Enter the directory first, because the store may be under the /tmp that is about to
+            // be hidden.
             rustix::process::chdir(&self.folder)?;
             let flags = MountFlags::NOSUID | MountFlags::NODEV;
             mount("tmpfs", SEEN_IN, "tmpfs", flags, c"size=16m")?;
@@ -100,7 +103,7 @@ fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-/// A workshop's path for those who work in it.
+/// Returns the path of `folder` as Git sees it.
 fn seen(folder: &Path) -> PathBuf {
     match folder.file_name().filter(|_| is_root()) {
         Some(name) => Path::new(SEEN_IN).join(name),
@@ -108,7 +111,7 @@ fn seen(folder: &Path) -> PathBuf {
     }
 }
 
-/// Takes away what an earlier run has left.
+/// Removes the directories and processes left by a previous agent run.
 pub(crate) fn clear_all(all: &Path) {
     for entry in fs::read_dir(all).into_iter().flatten().flatten() {
         clear(&entry.path());
@@ -116,7 +119,7 @@ pub(crate) fn clear_all(all: &Path) {
 }
 
 fn clear(folder: &Path) {
-    // Git that is killed leaves its helpers behind, and an agent that is killed leaves git.
+    // Killing Git leaves its helpers running, and killing the agent leaves Git running.
     for _ in 0..LOOKS {
         if !end_workers(&seen(folder)) {
             break;
@@ -124,13 +127,14 @@ fn clear(folder: &Path) {
     }
     match remove_tree(folder) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            tracing::warn!(path = %folder.display(), %error, "can't take a repository away");
+            tracing::warn!(path = %folder.display(), %error, "cannot remove Git working directory");
         }
         _ => {}
     }
 }
 
-/// Kills who works in a folder; whether there was somebody.
+/// Kills the Git processes whose working directory is under `folder`. Returns whether there were
+/// any.
 fn end_workers(folder: &Path) -> bool {
     let mut found = false;
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
@@ -140,7 +144,7 @@ fn end_workers(folder: &Path) -> bool {
         let name = entry.file_name();
         let number = name.to_str().and_then(|name| name.parse().ok()).and_then(Pid::from_raw);
         let Some(number) = number.filter(|_| works_here()) else { continue };
-        // Looked at again once it is held: the number may have come to mean another.
+        // Check again after opening the pidfd, because the PID may have been reused.
         if let Ok(process) = pidfd_open(number, PidfdFlags::empty())
             && works_here()
             && pidfd_send_signal(&process, Signal::KILL).is_ok()
@@ -152,7 +156,8 @@ fn end_workers(folder: &Path) -> bool {
     found
 }
 
-/// A path alone does not tell git: any login can give that name to a folder in the host's `/tmp`, whoever is in it.
+/// Returns whether the process has Git's GID. The path alone is not enough: any local user can give
+/// that name to a directory in the host's `/tmp`.
 fn has_gits_group(process: &Path) -> bool {
     let status = fs::read(process.join("status")).unwrap_or_default();
     String::from_utf8_lossy(&status).contains(&format!("\nGid:\t{GROUP}\t"))
@@ -165,7 +170,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_killed_agent_leaves_neither_files_nor_processes_to_the_next() {
+    async fn cleanup_removes_leftover_files_and_processes() {
         let all = tempfile::tempdir().unwrap();
         let workshop = Workshop::new(all.path()).unwrap();
         fs::write(workshop.path().join("file"), "x").unwrap();
@@ -177,7 +182,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_is_ended_for_being_in_a_folder_of_the_same_name() {
+    async fn cleanup_spares_process_in_same_named_dir() {
         if !is_root() {
             return;
         }
@@ -193,7 +198,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_works_there_shares_no_temporary_files_and_puts_nothing_else_in_its_place() {
+    async fn git_has_private_tmp_and_cannot_replace_its_dir() {
         if !is_root() {
             return;
         }

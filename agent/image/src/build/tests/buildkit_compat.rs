@@ -1,4 +1,5 @@
-//! What BuildKit's own tests expect of COPY, ADD and what is around them (moby/buildkit, `frontend/dockerfile/*_test.go`).
+//! Compatibility tests for COPY, ADD and related behavior, adapted from moby/buildkit
+//! (`frontend/dockerfile/*_test.go`).
 
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
@@ -7,7 +8,7 @@ use std::os::unix::net::UnixListener;
 use super::*;
 
 impl Bench {
-    /// What a file of an image is, in the layer that it is seen of.
+    /// Returns the metadata of `path` from the topmost layer that contains it.
     async fn look(&self, path: &str) -> Option<Metadata> {
         let image = self.store.resolve("app:1").await.unwrap().unwrap();
         let snapshot = self.store.prepare_snapshot("look", &image).await.unwrap();
@@ -17,12 +18,12 @@ impl Bench {
 
     async fn must(&self, dockerfile: &str) {
         let built = tokio::time::timeout(Duration::from_secs(60), self.build(dockerfile)).await;
-        built.expect("it ends").0.unwrap();
+        built.expect("the build should finish in time").0.unwrap();
     }
 }
 
 #[tokio::test]
-async fn folders_that_a_copy_makes_have_the_rights_that_it_says() {
+async fn octal_chmod_applies_to_created_parent_dirs() {
     let Some(bench) = Bench::new().await else { return };
     bench.write("foo", "text");
     for (copy, folder, mode) in [
@@ -38,7 +39,7 @@ async fn folders_that_a_copy_makes_have_the_rights_that_it_says() {
 }
 
 #[tokio::test]
-async fn what_is_in_an_archive_keeps_its_rights() {
+async fn extracted_files_keep_their_mode() {
     let Some(bench) = Bench::new().await else { return };
     let mut archive = tar::Builder::new(Vec::new());
     let mut header = tar::Header::new_gnu();
@@ -55,7 +56,7 @@ async fn what_is_in_an_archive_keeps_its_rights() {
 }
 
 #[tokio::test]
-async fn a_destination_is_meant_from_the_working_folder() {
+async fn destination_is_relative_to_workdir() {
     let Some(bench) = Bench::new().await else { return };
     bench.write("foo", "text");
     for (copy, path) in [
@@ -70,7 +71,7 @@ async fn a_destination_is_meant_from_the_working_folder() {
 }
 
 #[tokio::test]
-async fn a_socket_is_copied_without_who_listens() {
+async fn socket_is_copied_as_empty_file() {
     let Some(bench) = Bench::new().await else { return };
     let _listener = UnixListener::bind(bench.context().join("socket")).unwrap();
     bench.must("FROM scratch\nCOPY . /all/\nCOPY socket /\n").await;
@@ -81,7 +82,7 @@ async fn a_socket_is_copied_without_who_listens() {
 }
 
 #[tokio::test]
-async fn parents_are_kept_from_where_the_source_says() {
+async fn parents_are_preserved_from_pivot() {
     let Some(bench) = Bench::new().await else { return };
     for path in ["a/b/c/d/e", "a/b2/c/d/e", "a/b2/c/d/k/e", "a/b3/x", "a/b4"] {
         bench.write(path, path);
@@ -100,11 +101,11 @@ async fn parents_are_kept_from_where_the_source_says() {
     }
     let (missing, _) = bench.build("FROM scratch\nCOPY --parents a/b3/./c/d /out/\n").await;
     let missing = missing.unwrap_err().to_string();
-    assert!(missing.contains("\"a/b3/c/d\" is not there"), "{missing}");
+    assert!(missing.contains("\"a/b3/c/d\" not found"), "{missing}");
 }
 
 #[tokio::test]
-async fn an_image_puts_off_what_needs_a_stage_that_nothing_else_does() {
+async fn onbuild_trigger_can_require_unplanned_stage() {
     let Some(bench) = Bench::new().await else { return };
     bench.must("FROM scratch\nONBUILD COPY --from=tools /tool /bin/tool\n").await;
     let stages =
@@ -114,7 +115,7 @@ async fn an_image_puts_off_what_needs_a_stage_that_nothing_else_does() {
 }
 
 #[tokio::test]
-async fn a_dockerfile_can_say_the_time_of_all_of_it() {
+async fn dockerfile_can_set_source_date_epoch() {
     let Some(bench) = Bench::new().await else { return };
     let dockerfile = "ARG SOURCE_DATE_EPOCH=42\nFROM scratch\nWORKDIR /new\nCOPY <<a /new/\na\n";
     bench.must(dockerfile).await;
@@ -128,7 +129,7 @@ async fn a_dockerfile_can_say_the_time_of_all_of_it() {
 }
 
 #[tokio::test]
-async fn a_wrong_dockerignore_matters_to_who_uses_the_context() {
+async fn invalid_dockerignore_fails_only_if_context_is_used() {
     let Some(bench) = Bench::new().await else { return };
     bench.write(".dockerignore", "a\n[\n");
     bench.must("FROM scratch\nRUN write a 1\n").await;
@@ -137,7 +138,7 @@ async fn a_wrong_dockerignore_matters_to_who_uses_the_context() {
 }
 
 #[tokio::test]
-async fn a_context_can_be_nothing_at_all() {
+async fn named_context_can_be_scratch() {
     let Some(bench) = Bench::new().await else { return };
     let scratch = |name: &str| (name.to_owned(), Context::Image("scratch".to_owned()));
     let dockerfile = "FROM docker.io/library/busybox:latest\nCOPY --from=none / /\nCOPY <<a /\na\n";
@@ -153,7 +154,7 @@ async fn a_context_can_be_nothing_at_all() {
 }
 
 #[tokio::test]
-async fn a_step_that_changes_nothing_gives_the_same_image_again() {
+async fn no_op_step_keeps_image_reproducible() {
     let Some(bench) = Bench::new().await else { return };
     let dockerfile = "FROM scratch\nWORKDIR /app\nWORKDIR /app\n";
     let first = bench.build(dockerfile).await.0.unwrap();

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::layer::pack_own;
 
-/// Owners, devices and overlay attributes need root.
+/// Returns whether the test runs as root, which owners, devices and overlay xattrs require.
 #[allow(clippy::print_stdout)]
 fn root() -> bool {
     let is_root = rustix::process::geteuid().is_root();
@@ -19,7 +19,7 @@ fn root() -> bool {
     is_root
 }
 
-/// A raw archive: names go in as they are, which `tar::Builder` would refuse.
+/// An archive builder that accepts the unsafe names that `tar::Builder` rejects.
 #[derive(Default)]
 struct Raw(Vec<u8>);
 
@@ -61,7 +61,7 @@ impl Raw {
         self.entry(b'1', path.as_bytes(), target.as_bytes(), b"")
     }
 
-    /// A pax header for the next entry.
+    /// Adds a pax header for the next entry.
     fn pax(self, key: &str, value: &[u8]) -> Self {
         let body = [key.as_bytes(), b"=", value, b"\n"].concat();
         let digits = (1..).find(|n| (body.len() + 1 + n).to_string().len() == *n).unwrap();
@@ -69,7 +69,7 @@ impl Raw {
         self.entry(b'x', b"pax", b"", &[length.as_bytes(), b" ", &body].concat())
     }
 
-    /// Unpacks into `root/layer`, so that there is something outside.
+    /// Extracts into a `layer` subdirectory and asserts that nothing outside it changed.
     fn unpack(self) -> (TempDir, Result<u64, ExtractError>) {
         let folder = tempfile::tempdir().unwrap();
         let layer = folder.path().join("layer");
@@ -78,7 +78,7 @@ impl Raw {
         let result = extract(&mut Archive::new(&self.0[..]), &layer);
         let around: Vec<_> =
             fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-        assert_eq!(around.len(), 2, "something was made outside: {around:?}");
+        assert_eq!(around.len(), 2, "a file was created outside the layer: {around:?}");
         let victim = fs::metadata(folder.path().join("victim")).unwrap();
         assert_eq!((victim.len(), victim.nlink()), (9, 1), "the file outside was touched");
         (folder, result)
@@ -113,7 +113,7 @@ fn is_whiteout(folder: &TempDir, path: &str) -> bool {
 }
 
 #[test]
-fn everything_that_a_layer_can_hold_comes_out_as_it_went_in() {
+fn extracts_all_file_types_with_metadata() {
     if !root() {
         return;
     }
@@ -154,7 +154,7 @@ fn everything_that_a_layer_can_hold_comes_out_as_it_went_in() {
     assert!(stat(&folder, "run/pipe").file_type().is_fifo());
     assert_eq!(fs::read_link(folder.path().join("layer/sbin")).unwrap().as_os_str(), "/bin");
     assert_eq!(read(&folder, "bin/sh"), "shell");
-    // Set after everything in them: making files changes a directory's time.
+    // Directory times are set last, because creating files changes them.
     assert_eq!(
         (stat(&folder, "bin").mtime(), stat(&folder, "").mtime()),
         (1_000_000_000, 1_000_000_000)
@@ -162,7 +162,7 @@ fn everything_that_a_layer_can_hold_comes_out_as_it_went_in() {
 }
 
 #[test]
-fn devices_of_the_hosts_open_nothing_and_are_packed_as_they_were() {
+fn host_devices_are_neutralized_and_restored_when_packed() {
     if !root() {
         return;
     }
@@ -207,11 +207,12 @@ fn capabilities_survive_and_overlay_attributes_do_not() {
 }
 
 #[test]
-fn a_default_acl_gives_nobody_rights_to_what_was_there_before_it() {
+fn extracted_files_do_not_inherit_default_acl() {
     if !root() {
         return;
     }
-    // Version 2; then tag, rights and id of the owner, user 1234, the group, the mask and others.
+    // Version 2, followed by tag, permissions and ID for the owner, user 1234, the group, the mask
+    // and others.
     let mut acl = 2_u32.to_le_bytes().to_vec();
     for (tag, id) in [(1_u16, u32::MAX), (2, 1234), (4, u32::MAX), (16, u32::MAX), (32, u32::MAX)] {
         acl.extend([&tag.to_le_bytes()[..], &7_u16.to_le_bytes(), &id.to_le_bytes()].concat());
@@ -226,7 +227,7 @@ fn a_default_acl_gives_nobody_rights_to_what_was_there_before_it() {
 }
 
 #[test]
-fn whiteouts_become_what_overlayfs_reads() {
+fn converts_whiteouts_to_overlayfs_format() {
     if !root() {
         return;
     }
@@ -235,7 +236,7 @@ fn whiteouts_become_what_overlayfs_reads() {
         .file("var/.wh..wh..opq", "")
         .file("var/new", "x")
         .file(".wh..wh.plnk/1.2", "")
-        // Named before and after a thing of its own.
+        // Whiteouts before and after an entry with the same name.
         .file(".wh.dir", "")
         .file("dir/inside", "x")
         .dir("late")
@@ -255,11 +256,11 @@ fn whiteouts_become_what_overlayfs_reads() {
 }
 
 #[test]
-fn links_lead_nowhere_outside() {
+fn links_cannot_escape_layer() {
     if !root() {
         return;
     }
-    // Each would write to or link the file beside the layer, were links or dots followed.
+    // Without confinement, each of these would overwrite or link the file next to the layer.
     let through_absolute = Raw::default().symlink("a", "/").file("a/victim", "x").unpacked();
     assert_eq!(read(&through_absolute, "victim"), "x");
     let through_dots = Raw::default().symlink("a", "../../..").file("a/victim", "x").unpacked();
@@ -290,7 +291,7 @@ fn links_lead_nowhere_outside() {
 }
 
 #[test]
-fn links_are_not_followed_for_hours() {
+fn limits_symlink_resolution_time() {
     if !root() {
         return;
     }
@@ -304,7 +305,7 @@ fn links_are_not_followed_for_hours() {
 }
 
 #[test]
-fn a_hard_link_to_a_link_is_the_link_itself() {
+fn hard_link_to_symlink_does_not_follow_it() {
     let folder =
         Raw::default().symlink("a", "../victim").hard_link("b", "a").file("b", "x").unpacked();
     assert!(stat(&folder, "a").is_symlink());
@@ -338,7 +339,7 @@ fn a_later_entry_replaces_an_earlier_one() {
 }
 
 #[test]
-fn long_names_and_other_dialects_are_read() {
+fn reads_gnu_pax_and_v7_headers() {
     let long = format!("{}/{}", "d".repeat(150), "f".repeat(200));
     let mut builder = tar::Builder::new(Vec::new());
     let mut header = tar::Header::new_gnu();
@@ -356,7 +357,7 @@ fn long_names_and_other_dialects_are_read() {
         .entry(b'\0', b"old/", b"", b"")
         .entry(b'g', b"global", b"", b"19 comment=anything"[..18].as_ref())
         .unpack();
-    assert!(folder.1.is_err(), "a broken global header is not passed over");
+    assert!(folder.1.is_err(), "a malformed global header must be rejected");
     assert_eq!(read(&folder.0, &"p/\u{fc}".repeat(60)), "y");
     assert_eq!(stat(&folder.0, &"p/\u{fc}".repeat(60)).mtime_nsec(), 500_000_000);
     assert!(stat(&folder.0, "old").is_dir());
@@ -397,7 +398,7 @@ fn holes_stay_holes() {
 }
 
 #[test]
-fn files_are_as_long_as_they_were_whatever_they_end_in() {
+fn preserves_length_of_files_with_zero_pages() {
     for data in [
         vec![0; 3 * PAGE],
         [&[b'x'; PAGE][..], &[0; PAGE]].concat(),
@@ -422,7 +423,7 @@ fn damaged_archives_are_refused() {
         (whole[..515].to_vec(), "ends in the middle"),
         (checksum, "checksum"),
         (b"not a tar archive at all".repeat(100), "checksum"),
-        (Raw::default().raw(huge, b"").0, "more than any file needs"),
+        (Raw::default().raw(huge, b"").0, "exceeds the 1 MiB limit"),
         (Raw::default().entry(b'Z', b"a", b"", b"").0, "type 'Z'"),
         (Raw::default().pax("path", b"a\0b").file("x", "").0, "outside"),
         (Raw::default().pax("path", b"x").0, "ends in the middle"),
@@ -434,7 +435,7 @@ fn damaged_archives_are_refused() {
 }
 
 #[test]
-fn an_archive_without_an_end_or_with_more_behind_it_is_whole() {
+fn accepts_missing_end_marker_and_trailing_data() {
     let mut bytes = Raw::default().file("a", "x").0;
     assert_eq!(read(&Raw(bytes.clone()).unpacked(), "a"), "x");
     bytes.extend_from_slice(&[0; 1024]);
@@ -454,7 +455,7 @@ fn name() -> impl Strategy<Value = String> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    /// `Raw::unpack` looks at what is around the layer, whether the archive is refused or not.
+    /// `Raw::unpack` checks the layer's surroundings whether or not extraction succeeds.
     #[test]
     fn no_archive_reaches_outside(
         entries in proptest::collection::vec((0..6u8, name(), name()), 1..12)
@@ -471,7 +472,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_bytes_are_read_or_refused(
+    fn corrupt_input_does_not_panic(
         at in 0..1536usize, value in any::<u8>(), fix in any::<bool>()
     ) {
         let mut bytes = Raw::default().pax("path", b"a/b").file("x", "content").0;

@@ -17,17 +17,17 @@ fn pack(root: &Path, left_out: &[&str], output: Vec<u8>) -> Result<Vec<u8>, Pack
     pack_as(root, left_out, output, |_| ())
 }
 
-/// Something in a layer, as overlayfs has it.
+/// The kind of a generated entry in an overlayfs layer.
 #[derive(Debug, Clone)]
 enum Thing {
     File(Vec<u8>),
-    /// Where data is, in pages.
+    /// A sparse file with data in the listed pages.
     Sparse(Vec<u8>),
     Directory {
         opaque: bool,
     },
     Symlink(String),
-    /// Another name of the file that was made before it.
+    /// A hard link to the most recently created file.
     HardLink,
     Node(FileType, u64),
     Whiteout,
@@ -61,7 +61,7 @@ fn thing() -> impl Strategy<Value = Thing> {
 
 fn made() -> impl Strategy<Value = Made> {
     let name = prop_oneof![4 => "[ab.é]{1,2}", 1 => "[a-c]{90,110}"];
-    let name = name.prop_filter("no name", |name| !matches!(name.as_str(), "." | ".."));
+    let name = name.prop_filter("invalid file name", |name| !matches!(name.as_str(), "." | ".."));
     let attribute = ("user\\.[a-c]{1,3}", proptest::collection::vec(any::<u8>(), 1..40));
     (
         proptest::collection::vec(name, 1..4),
@@ -81,7 +81,7 @@ fn made() -> impl Strategy<Value = Made> {
         })
 }
 
-/// Makes what can be made: a path may be taken, or lead through a file.
+/// Creates the entries, skipping paths that already exist or pass through a file.
 fn make(root: &Path, all: &[Made]) {
     let mut last_file = None;
     let mut times = Vec::new();
@@ -142,7 +142,7 @@ fn make(root: &Path, all: &[Made]) {
     }
 }
 
-/// All that can be seen of a tree, found without the code that packs.
+/// Describes a tree's contents and metadata without using the packing code.
 fn look(root: &Path) -> BTreeMap<PathBuf, String> {
     let mut seen = BTreeMap::new();
     let mut inodes: BTreeMap<u64, PathBuf> = BTreeMap::new();
@@ -204,7 +204,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn what_is_packed_and_unpacked_is_the_same(all in proptest::collection::vec(made(), 0..25)) {
+    fn pack_and_extract_round_trip(all in proptest::collection::vec(made(), 0..25)) {
         if !is_root() {
             return Ok(());
         }
@@ -216,12 +216,12 @@ proptest! {
         let packed = pack(&first, &[], Vec::new()).unwrap();
         extract(&mut Archive::new(&packed[..]), &second).unwrap();
         prop_assert_eq!(look(&second), look(&first));
-        prop_assert!(pack(&second, &[], Vec::new()).unwrap() == packed, "other bytes");
+        prop_assert!(pack(&second, &[], Vec::new()).unwrap() == packed, "repacking produced different bytes");
     }
 }
 
 #[test]
-fn what_a_layer_cant_say_is_refused_and_what_is_left_out_stays_out() {
+fn omits_excluded_paths_and_rejects_unrepresentable_entries() {
     if !is_root() {
         return;
     }

@@ -21,7 +21,7 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
     encoder.finish().unwrap()
 }
 
-/// Bytes that don't compress away.
+/// Generates incompressible bytes.
 fn noise(length: usize) -> Vec<u8> {
     let mut state = 1u32;
     let mut next = || {
@@ -31,7 +31,7 @@ fn noise(length: usize) -> Vec<u8> {
     (0..length).map(|_| next()).collect()
 }
 
-/// Feeds `bytes` in pieces. Returns what came of it, and the folder with `fs` and `blob`.
+/// Unpacks `bytes` in chunks. Returns the result and the directory that contains `fs` and `blob`.
 fn run(
     bytes: &[u8],
     piece: usize,
@@ -93,7 +93,7 @@ fn every_compression_gives_the_same_layer_and_keeps_its_own_blob() {
 }
 
 #[test]
-fn damage_is_told_by_the_digest_even_if_it_breaks_the_archive() {
+fn corruption_is_reported_as_digest_mismatch() {
     let tar = archive(&noise(1 << 20));
     let blob = gzip(&tar);
     for at in [0, 1, 20, blob.len() / 2, blob.len() - 1] {
@@ -115,7 +115,7 @@ fn lengths_are_checked() {
 }
 
 #[test]
-fn a_layer_that_is_not_the_configurations_is_refused() {
+fn rejects_diff_id_mismatch() {
     let tar = archive(b"x");
     let wrong = Expected { diff_id: Some(Digest::of(b"other")), ..expected(&tar, &tar) };
     let (result, _folder) = run(&tar, 600, true, wrong);
@@ -123,7 +123,7 @@ fn a_layer_that_is_not_the_configurations_is_refused() {
 }
 
 #[test]
-fn a_transfer_without_an_end_is_not_a_layer() {
+fn rejects_stream_without_end_marker() {
     let tar = archive(&noise(1 << 20));
     for bytes in [&tar[..], &tar[..9000], &[]] {
         let (result, _folder) = run(bytes, 4096, false, expected(&tar, &tar));
@@ -132,7 +132,7 @@ fn a_transfer_without_an_end_is_not_a_layer() {
 }
 
 #[test]
-fn well_signed_rubbish_says_what_is_wrong_with_it() {
+fn invalid_data_with_valid_digest_reports_cause() {
     let tar = archive(&noise(1 << 20));
     let cut = &gzip(&tar)[..5000];
     let xz = [0xfd, b'7', b'z', b'X', b'Z', 0, 1, 2, 3];
@@ -150,7 +150,7 @@ fn well_signed_rubbish_says_what_is_wrong_with_it() {
 }
 
 #[test]
-fn an_import_learns_what_it_is() {
+fn computes_digests_when_none_are_expected() {
     let tar = archive(b"x");
     let blob = gzip(&tar);
     let unpacked = run(&blob, 100, true, Expected::default()).0.unwrap();
@@ -159,7 +159,7 @@ fn an_import_learns_what_it_is() {
 }
 
 #[test]
-fn a_layer_that_has_come_whole_is_not_unpacked_for_nobody() {
+fn cancellation_stops_fully_received_layer() {
     let expected = Expected::default();
     drop(expected.stop.when_dropped());
     let (result, folder) = run(&archive(b"data"), 1 << 20, true, expected);

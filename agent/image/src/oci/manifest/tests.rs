@@ -33,7 +33,7 @@ fn choose(index: &Index, platform: &str) -> Option<String> {
 }
 
 #[test]
-fn an_index_gives_the_platform_asked_for() {
+fn index_selects_requested_platform() {
     let index = index(vec![
         entry("unknown", "unknown", None),
         entry("linux", "arm", Some("v6")),
@@ -61,7 +61,7 @@ fn an_entry_without_a_platform_is_the_last_resort() {
 }
 
 #[test]
-fn a_manifest_is_known_by_its_own_type_or_the_responses() {
+fn detects_manifest_by_media_type_or_content_type() {
     let mut manifest = json!({
         "schemaVersion": 2,
         "config": {"mediaType": DOCKER_CONFIG, "digest": digest("c"), "size": 3},
@@ -79,7 +79,7 @@ fn a_manifest_is_known_by_its_own_type_or_the_responses() {
 }
 
 #[test]
-fn what_is_not_an_image_is_refused_with_a_reason() {
+fn rejects_non_images_with_reason() {
     let artifact = json!({
         "schemaVersion": 2, "mediaType": OCI_MANIFEST,
         "config": {"mediaType": "application/vnd.cncf.helm.config.v1+json", "digest": digest("c"), "size": 3},
@@ -104,7 +104,7 @@ fn what_is_not_an_image_is_refused_with_a_reason() {
 }
 
 #[test]
-fn a_configuration_keeps_its_lists_in_order() {
+fn config_lists_are_sorted() {
     let config = json!({
         "os": "linux", "architecture": "amd64",
         "config": {"ExposedPorts": {"9/tcp": {}, "1/tcp": {}, "5/udp": {}}, "Volumes": null},
@@ -119,14 +119,14 @@ fn a_configuration_keeps_its_lists_in_order() {
 
 proptest! {
     #[test]
-    fn any_bytes_are_read_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_input_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let _ = read(None, &bytes);
         let _ = read_config(&bytes);
     }
 }
 
 #[test]
-fn an_image_has_no_more_parts_than_can_be_used() {
+fn limits_layers_and_volumes() {
     let blob = |kind| json!({"mediaType": kind, "digest": digest("x"), "size": 7});
     let manifest = |layers: usize| {
         let layers = vec![blob("application/vnd.oci.image.layer.v1.tar"); layers];
@@ -150,7 +150,7 @@ fn an_image_has_no_more_parts_than_can_be_used() {
 }
 
 #[test]
-fn what_is_wrong_with_a_document_is_said_in_a_line() {
+fn error_messages_are_truncated() {
     let long = "x".repeat(1 << 20);
     let entry = json!({"mediaType": OCI_MANIFEST, "digest": long, "size": 7});
     for document in [
@@ -165,7 +165,7 @@ fn what_is_wrong_with_a_document_is_said_in_a_line() {
 }
 
 #[test]
-fn the_line_of_a_health_check_is_for_the_images_own_shell() {
+fn shell_health_check_uses_image_shell() {
     let test = |shell: serde_json::Value| {
         let check = json!({"Test": ["CMD-SHELL", "a | b"]});
         let config = json!({"config": {"Healthcheck": check, "Shell": shell}});
@@ -176,7 +176,7 @@ fn the_line_of_a_health_check_is_for_the_images_own_shell() {
 }
 
 #[test]
-fn what_is_short_in_every_image_is_long_in_none() {
+fn rejects_oversized_config_fields() {
     let long = "a".repeat(5000);
     for (key, value) in [
         ("created", json!(long)),

@@ -5,7 +5,7 @@ use super::*;
 const HEX: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
 #[test]
-fn names_get_the_defaults_that_docker_gives_them() {
+fn applies_docker_defaults() {
     let digest = format!("sha256:{HEX}");
     for (text, full, familiar) in [
         ("nginx", "docker.io/library/nginx:latest", "nginx:latest"),
@@ -36,7 +36,7 @@ fn names_get_the_defaults_that_docker_gives_them() {
 }
 
 #[test]
-fn wrong_names_say_which_part_is_wrong() {
+fn error_names_the_invalid_part() {
     for (text, word) in [
         ("", "empty"),
         ("Nginx", "upper-case"),
@@ -70,12 +70,12 @@ fn wrong_names_say_which_part_is_wrong() {
 
 proptest! {
     #[test]
-    fn any_text_parses_or_not_without_a_panic(text in "\\PC{0,80}") {
+    fn arbitrary_input_does_not_panic(text in "\\PC{0,80}") {
         let _ = text.parse::<Reference>();
     }
 
     #[test]
-    fn both_forms_of_a_reference_mean_the_same(
+    fn full_and_short_forms_round_trip(
         text in "([a-z]{1,5}(\\.[a-z]{2}|:[1-9][0-9]{2})/)?[a-z0-9]{1,6}([._-][a-z0-9]{1,3})?(/[a-z]{1,4}){0,2}(:[A-Za-z0-9_][A-Za-z0-9_.-]{0,8})?"
     ) {
         let reference: Reference = text.parse().unwrap();

@@ -8,7 +8,7 @@ fn name(text: &str) -> Reference {
     text.parse().unwrap()
 }
 
-/// An index with images of these ids and names; each has a manifest of its own.
+/// Creates an index with the given image IDs and names, each with its own manifest.
 fn index(images: &[(&str, &[&str])]) -> Index {
     let mut index = Index::default();
     for (id, names) in images {
@@ -58,7 +58,7 @@ fn an_image_is_found_by_every_name_that_it_has() {
 }
 
 #[test]
-fn no_tag_passes_for_the_short_id_of_another_image() {
+fn tag_cannot_shadow_short_id() {
     let short = digest("a").short().to_owned();
     let prefixed = format!("sha256:{short}");
     let index = index(&[("a", &[]), ("b", &[&short, &prefixed])]);
@@ -68,7 +68,7 @@ fn no_tag_passes_for_the_short_id_of_another_image() {
 }
 
 #[test]
-fn the_start_of_two_ids_is_ambiguous() {
+fn shared_id_prefix_is_ambiguous() {
     let names: Vec<String> = (0..40).map(|n| n.to_string()).collect();
     let images: Vec<(&str, &[&str])> = names.iter().map(|n| (n.as_str(), &[][..])).collect();
     let index = index(&images);
@@ -86,7 +86,7 @@ fn a_tag_moves_and_leaves_the_old_image_without_a_name() {
 }
 
 #[test]
-fn the_last_tag_takes_the_image_and_its_digests() {
+fn removing_last_tag_deletes_image_and_digests() {
     let pinned = format!("x@{}", digest("index a"));
     let mut index = index(&[("a", &["x:1", "x:2", &pinned])]);
     let removed = index.remove("x:1", false, free).unwrap();
@@ -118,7 +118,7 @@ fn an_image_in_use_can_lose_names_but_not_the_last_without_force() {
 }
 
 #[test]
-fn what_is_written_is_what_is_read() {
+fn index_round_trips() {
     let mut index = index(&[("a", &["x", "localhost:5000/y:1"]), ("b", &["z"])]);
     for (id, created) in [("a", "0001-01-01T00:00:00Z"), ("b", "9999-12-30T00:00:00Z")] {
         index.images.get_mut(&digest(id)).unwrap().created = Some(created.parse().unwrap());
@@ -131,7 +131,7 @@ fn what_is_written_is_what_is_read() {
 }
 
 #[test]
-fn an_image_that_came_by_its_digest_takes_its_tag_from_no_other_that_was_made_here() {
+fn adopt_does_not_take_tag_from_local_build() {
     let pinned = format!("app@{}", digest("index a"));
     let mut index = index(&[("a", &[&pinned]), ("made here", &["own:1"])]);
     let id = |text: &str| index.find(text).unwrap();
@@ -142,13 +142,13 @@ fn an_image_that_came_by_its_digest_takes_its_tag_from_no_other_that_was_made_he
     assert_eq!((id("app:1"), id("own:1")), (Some(digest("a")), Some(digest("made here"))));
     assert_eq!(index.digest_at_registry(&name("app:1")), Some(digest("index a")));
     assert_eq!(index.digest_at_registry(&name("own:1")), None);
-    // The next one takes it over.
+    // An adopted tag can be adopted again.
     index.adopt(&name("app:1"), digest("made here"), digest("manifest made here"));
     assert_eq!(index.find("app:1").unwrap(), Some(digest("made here")));
 }
 
 #[test]
-fn strangers_find_no_image_by_the_beginning_of_its_id() {
+fn exact_lookup_rejects_id_prefix() {
     let (index, id) = (index(&[("a", &["app:1"])]), digest("a"));
     for whole in ["app:1", id.as_str(), id.hex()] {
         assert_eq!(index.find_whole(whole).as_ref(), Some(&id), "{whole}");

@@ -1,4 +1,4 @@
-//! One layer's way into the store.
+//! Fetches one layer into the store.
 
 use std::sync::Arc;
 
@@ -15,13 +15,14 @@ use crate::store::ingest::{IntakeError, receive};
 use crate::store::{Inner, Lease};
 use crate::transfer::source_chain::{MOST_SPOILT, Supply};
 
-/// Pieces of a transfer between the network and the disk; each is some 10 to 100 KiB.
+/// Number of chunks buffered between the network and the disk. Each is 10 to 100 KiB.
 const PIECES: usize = 32;
 
-/// Of one pull's layers, one at a time waits for a turn of the node's: so pulls take turns, however many layers each has.
+/// Lets only one layer per pull wait for a download permit, so that pulls are served fairly
+/// regardless of their layer count.
 pub(super) type Queue = Mutex<()>;
 
-/// Sees that a layer, which the caller has pinned, is in the store.
+/// Ensures that a layer is in the store. The caller must hold a lease on it.
 pub(super) async fn fetch(
     store: &Arc<Inner>,
     supply: &Arc<Supply>,
@@ -46,7 +47,8 @@ pub(super) async fn fetch(
         let result = flight.wait().await;
         match result {
             Some(Ok(())) => return Ok(()),
-            // Another pull has tried, from another repository maybe: this one's may do better.
+            // The failed transfer belonged to another pull, possibly from another repository. Retry
+            // with this pull's sources.
             _ if !begun => {}
             Some(Err(IntakeError::Content(_))) if supply.distrust(&blob.digest, &mut doubts) => {}
             Some(Err(IntakeError::Other(error @ ImageError::Nowhere(_)))) => {
@@ -63,7 +65,7 @@ pub(super) async fn fetch(
     }
 }
 
-/// Downloads, checks and unpacks, all at the same time.
+/// Downloads, verifies and unpacks a layer concurrently.
 async fn transfer(
     store: Arc<Inner>,
     supply: Arc<Supply>,
@@ -78,7 +80,7 @@ async fn transfer(
     counter.set(LayerState::Downloading);
     let search = supply.search(&blob.digest);
     let (feed, source) = mpsc::channel(PIECES);
-    // Its own lease: it may outlive the pull that began it by a moment, and then it cleans up.
+    // Take a separate lease, because unpacking can briefly outlive the pull and must then clean up.
     let lease = Lease::new(&store, vec![blob.digest.clone(), diff_id.clone()]);
     let expected = Expected {
         blob: Some((blob.digest.clone(), blob.size)),
@@ -87,7 +89,7 @@ async fn transfer(
     };
     let unpacking = unpack(&store, source, expected, lease);
     let downloaded = supply.blob(search.as_ref(), &blob, &feed, &counter).await;
-    // Without an end, the other side gives up and cleans up.
+    // If `Feed::End` was not sent, this makes the unpacker abort and clean up.
     drop(feed);
     let unpacked = unpacking.await;
     let came = match (downloaded, unpacked) {
@@ -98,7 +100,7 @@ async fn transfer(
         (Err(error), Ok(Ok(()) | Err(IntakeError::Content(LayerError::Stopped)))) => {
             Err(error.into())
         }
-        // A disk that has filled up, or damaged data, explains more than what became of the rest.
+        // Prefer the unpack error: a full disk or corrupt data is the root cause.
         (_, Ok(Err(error))) => Err(error),
         (_, Err(_)) => Err(ImageError::Interrupted(blob.digest.to_string()).into()),
     };
@@ -108,8 +110,8 @@ async fn transfer(
     came
 }
 
-/// A node that had a layer before an image has it as it came then, which may be packed in another way than that image says.
-/// Returns whether one has given it so.
+/// Fetches a layer from peers by diff ID and returns whether that succeeded. A peer may store the
+/// layer with different compression if it got the layer from another image.
 async fn in_any_form(
     store: &Arc<Inner>,
     supply: &Supply,
@@ -139,7 +141,8 @@ async fn in_any_form(
     Ok(false)
 }
 
-/// Has a thread put what comes into the store, as long as somebody waits for that. `lease`: of what is known of it before.
+/// Unpacks and stores a layer on a blocking thread. Dropping the future cancels it. `lease` covers
+/// the digests that are known in advance.
 fn unpack(
     store: &Arc<Inner>,
     source: mpsc::Receiver<Feed>,

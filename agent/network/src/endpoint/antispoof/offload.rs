@@ -1,8 +1,12 @@
-//! Frames that are not what they seem. A packet socket can leave a frame unfinished, and say at which place a checksum is to
-//! be written (`PACKET_VNET_HDR` in packet(7); `AF_XDP` can too). That is done when the frame leaves the host, after all
-//! rules: so its sender chooses any two bytes that they have seen otherwise, a port or a part of an address.
+//! eBPF filter that blocks firewall bypass through checksum offload.
 //!
-//! Classic BPF can't tell such a frame, so this is eBPF (the kernel's Documentation/bpf/standardization/instruction-set.rst).
+//! A packet socket can defer a frame's checksum and choose the offset at which it is written
+//! (`PACKET_VNET_HDR` in packet(7), or `AF_XDP`). The write happens when the frame leaves the host,
+//! after all firewall rules. The sender can thus overwrite any two bytes that the rules have
+//! checked, such as a port or part of an address.
+//!
+//! Classic BPF cannot detect these frames. For the eBPF encoding, see the kernel's
+//! Documentation/bpf/standardization/instruction-set.rst.
 
 use super::{DROP, ETHER_TYPE, IPV6, IPV6_NEXT_HEADER, NEXT};
 
@@ -10,7 +14,7 @@ const MOVE: u8 = 0xbf;
 const MOVE_NUMBER: u8 = 0xb7;
 const LOAD_POINTER: u8 = 0x79;
 const LOAD_WORD: u8 = 0x61;
-/// Into register 0, of the frame in register 6.
+/// Opcodes that load into register 0 from the frame in register 6.
 const LOAD_HALF_OF_FRAME: u8 = 0x28;
 const LOAD_BYTE_OF_FRAME: u8 = 0x30;
 const GO: u8 = 0x05;
@@ -21,33 +25,36 @@ const IF_IS_REGISTER: u8 = 0x1d;
 const CALL: u8 = 0x85;
 const EXIT: u8 = 0x95;
 
-/// Of `struct __sk_buff`, and of `struct bpf_sock`, in linux/bpf.h.
+/// Field offsets in `struct __sk_buff` and `struct bpf_sock` (linux/bpf.h).
 const LENGTH: u16 = 0;
 const SOCKET: u16 = 168;
 const SEGMENT_SIZE: u16 = 176;
 const FAMILY: u16 = 4;
 const TCP: i32 = 6;
-/// Bytes of a frame that has the longest headers of IPv6 and TCP, and no more.
+/// Length in bytes of a frame with an IPv6 header, the longest TCP header and no payload.
 const BARE_SEGMENT: i32 = 14 + 40 + 60;
 const AF_INET: i32 = 2;
 const AF_INET6: i32 = 10;
-/// `bpf_l4_csum_replace`, which changes the place that it is given unless the frame's checksum is still to be written.
+/// The `bpf_l4_csum_replace` helper, which modifies the given offset unless the frame's checksum is
+/// offloaded.
 const REPLACE_CHECKSUM: i32 = 11;
-/// The sender's hardware address, which nobody looks at.
+/// Offset of the source MAC address, which is unused and serves as scratch space.
 const SCRATCH: i32 = 6;
 
-/// Places in the program.
+/// Jump targets, as instruction indices.
 const TO_NO_SOCKET: u16 = 9;
 const TO_CHECKSUM: u16 = 15;
 const TO_NEXT: u16 = 25;
 const TO_DROP: u16 = 27;
 
-/// Drops what is unfinished, in its checksum or its segments, unless it is the work of the kernel's own IP.
+/// Builds a program that drops frames with pending checksum or segmentation offload, unless the
+/// kernel's IP stack generated them.
 ///
-/// Segments of a frame that was too large for the link have no socket. Where the container's kernel was told that IPv6 is IPv4, their
-/// checksum's place is a port. So of such IPv6 only TCP's resets and acknowledgments pass, which the kernel sends that way.
+/// Segments of an oversized frame have no socket. If the sender declared an IPv6 frame as IPv4,
+/// their checksum offset points at a port. Offloaded IPv6 frames without a socket therefore pass
+/// only if they are small enough to be the TCP resets and ACKs that the kernel sends this way.
 pub(super) fn program() -> Vec<u64> {
-    // Operation, destination and source register, offset or where to go on, number.
+    // Opcode, destination register, source register, offset or jump target, immediate.
     let steps: [(u8, u8, u8, u16, i32); 29] = [
         (MOVE, 6, 1, 0, 0),
         (LOAD_POINTER, 1, 6, SOCKET, 0),
@@ -65,10 +72,10 @@ pub(super) fn program() -> Vec<u64> {
         (IF_IS_NOT, 0, 0, TO_CHECKSUM, TCP),
         (LOAD_WORD, 1, 6, LENGTH, 0),
         (IF_IS_AT_MOST, 1, 0, TO_NEXT, BARE_SEGMENT),
-        // The checksum.
+        // Probe for checksum offload.
         (LOAD_HALF_OF_FRAME, 0, 0, 0, SCRATCH),
         (MOVE, 7, 0, 0, 0),
-        // The two bytes there, as if a 0 had become a 1.
+        // Update the scratch bytes as a checksum in which a 0 changed to a 1.
         (MOVE, 1, 6, 0, 0),
         (MOVE_NUMBER, 2, 0, 0, SCRATCH),
         (MOVE_NUMBER, 3, 0, 0, 0),

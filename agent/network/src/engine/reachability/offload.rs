@@ -1,5 +1,5 @@
-//! Whether a device leaves the checksums of what it sends to the hardware below it, as `ethtool -K` sets it. The
-//! messages are those of linux/ethtool_netlink.h, by generic netlink (linux/genetlink.h).
+//! Toggles TX checksum offload on an interface, like `ethtool -K`, over generic netlink
+//! (linux/ethtool_netlink.h, linux/genetlink.h).
 
 use std::io;
 
@@ -9,7 +9,7 @@ use netlink_sys::protocols::NETLINK_GENERIC;
 
 use crate::kernel::netlink::{count_acks, encode, nested, receive, request};
 
-/// `GENL_ID_CTRL` and its `CTRL_CMD_GETFAMILY`: which number ethtool has.
+/// `GENL_ID_CTRL` and `CTRL_CMD_GETFAMILY`, used to look up the ethtool family ID.
 const CONTROL: u16 = 0x10;
 const GET_FAMILY: u8 = 3;
 const FAMILY_ID: u16 = 1;
@@ -22,11 +22,14 @@ const BITS: u16 = 3;
 const BIT: u16 = 1;
 const BIT_NAME: u16 = 2;
 const BIT_IS_SET: u16 = 3;
-/// netlink's header and generic netlink's.
+/// Combined size of the netlink and generic netlink headers in bytes.
 const HEADERS: usize = 20;
 
+/// Enables or disables TX checksum offload.
+///
 /// # Errors
-/// The kernel refuses.
+///
+/// Returns an error if the kernel rejects the request.
 pub(super) fn set(device: u32, by_hardware: bool) -> io::Result<()> {
     let mut socket = Socket::new(NETLINK_GENERIC)?;
     socket.bind_auto()?;
@@ -40,7 +43,7 @@ pub(super) fn set(device: u32, by_hardware: bool) -> io::Result<()> {
         nested(WANTED, &[nested(BITS, &[nested(BIT, &bit)])]),
     ];
     socket.send(&request(ethtool, NLM_F_ACK, &payload(SET_FEATURES, &attributes)), 0)?;
-    // What has changed is told first.
+    // A reply listing the changed features precedes the acknowledgement.
     while count_acks(&receive(&socket)?)? == 0 {}
     Ok(())
 }
@@ -54,7 +57,7 @@ fn family(socket: &Socket) -> io::Result<u16> {
         .flatten()
         .find(|attribute| attribute.kind() == FAMILY_ID)
         .and_then(|attribute| parse_u16(attribute.value()).ok());
-    id.ok_or_else(|| io::Error::other("this kernel knows no ethtool"))
+    id.ok_or_else(|| io::Error::other("the kernel does not support ethtool netlink"))
 }
 
 /// Encodes `struct genlmsghdr` followed by `attributes`.

@@ -1,11 +1,12 @@
-//! The largest packets that get to each node. A path may take smaller ones than the devices at its ends, and lose the
-//! others without a word (RFC 2923, section 2.1): small requests pass, and whatever is answered with more hangs. So
-//! packets of the usual size are sent there and back, wrapped as the containers' are; where they get lost, the largest of
-//! those that pass is found. The routes to that node's containers take no larger ones then, and the kernel tells
-//! whoever sends such.
+//! Path MTU discovery for the overlay.
 //!
-//! Some virtual cards say that they make checksums for what is wrapped, and make wrong ones: echoes pass then, and no
-//! connection does. This host makes them itself, where that helps.
+//! A path can silently drop packets that the interfaces at both ends accept (a PMTU black hole, RFC
+//! 2923, section 2.1), so that large responses hang. Encapsulated probes find the largest size that
+//! passes. It is set as the MTU of the routes to that node's containers, and the kernel reports it
+//! to senders.
+//!
+//! Some virtual NICs compute wrong checksums for encapsulated packets, so that ping works but TCP
+//! does not. Checksum offload is disabled if that fixes the problem.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -23,39 +24,40 @@ use super::ping::Echo;
 use crate::engine::Engine;
 use crate::model::desired::Peer;
 
-/// Between two looks at the same nodes.
+/// Interval between probe rounds.
 const LOOK: Duration = Duration::from_secs(30);
-/// Until the ways to new nodes are there.
+/// Delay before probing, to let routes to new nodes be installed.
 const SETTLED: Duration = Duration::from_secs(1);
-/// The first wait for those that have none at their end yet; each further one is twice as long, up to [`LOOK`].
+/// Initial retry interval for peers whose overlay is not ready. Doubles up to [`LOOK`].
 const SOON: Duration = Duration::from_secs(2);
-/// What gets through everywhere.
+/// Probe size in bytes that fits any path.
 const SMALL: u32 = 128;
-/// What is tried where the usual size gets lost.
+/// Sizes in bytes to try if full-size packets are dropped.
 const SIZES: [u32; 7] = [1400, 1350, 1280, 1200, 1000, 800, 576];
 const TIMES: u16 = 3;
 const PAUSE: Duration = Duration::from_millis(200);
-/// For a connection; its first packet is sent again after a second.
+/// Timeout of a TCP probe. Allows for one SYN retransmission after a second.
 const CONNECT: Duration = Duration::from_millis(1500);
 
-/// The ways to the other nodes.
+/// The overlay paths to other nodes.
 #[derive(Debug)]
 pub(crate) struct Ways {
     /// This node's address.
     pub(crate) own: Ipv4Addr,
-    /// What wraps the packets.
+    /// Index of the VXLAN interface.
     pub(crate) device: u32,
-    /// What leads a packet each way.
+    /// Routing mark for each peer.
     pub(crate) marks: BTreeMap<Ipv4Addr, u32>,
-    /// The largest packets that the device takes.
+    /// MTU of the VXLAN interface in bytes.
     pub(crate) mtu: u32,
 }
 
-/// Never ends.
+/// Probes the path MTU and checksum offload for all peers. Never returns.
 pub(crate) async fn run(engine: Engine, mut peers: watch::Receiver<BTreeMap<Ipv4Addr, Peer>>) {
     let mut narrow = BTreeMap::new();
     let mut pause = SOON;
-    // The device whose checksums were looked after: one that is made anew has them made by the card again.
+    // The interface on which disabling offload was tried. A recreated interface has offload enabled
+    // again.
     let mut tried = None;
     loop {
         peers.mark_unchanged();
@@ -73,8 +75,8 @@ pub(crate) async fn run(engine: Engine, mut peers: watch::Receiver<BTreeMap<Ipv4
                 tracing::warn!(
                     %node,
                     size,
-                    "larger packets than that get lost between this node and the other, though their devices take \
-                     them: containers are told to send smaller ones"
+                    "the path to this node drops packets larger than this size; lowering the MTU \
+                     of routes to its containers"
                 );
             }
             if narrow != before {
@@ -87,8 +89,8 @@ pub(crate) async fn run(engine: Engine, mut peers: watch::Receiver<BTreeMap<Ipv4
     }
 }
 
-/// Brings up to date which nodes get only packets of a certain size. Those that answer nothing stay as they are; returns
-/// the others.
+/// Updates the reduced path MTUs and returns the peers that replied. Entries of other peers are
+/// unchanged.
 async fn look(ways: &Ways, narrow: &mut BTreeMap<Ipv4Addr, u32>) -> BTreeSet<Ipv4Addr> {
     narrow.retain(|node, _| ways.marks.contains_key(node));
     let there = pass(&ways.marks, SMALL).await;
@@ -106,11 +108,12 @@ async fn look(ways: &Ways, narrow: &mut BTreeMap<Ipv4Addr, u32>) -> BTreeSet<Ipv
     there
 }
 
-/// Whether there was something wrong, and it was tried to do better.
+/// Tries disabling checksum offload if TCP fails only over the overlay. Returns whether it was
+/// tried.
 async fn look_at_checksums(ways: &Ways, mut nodes: BTreeMap<Ipv4Addr, Peer>) -> bool {
     let wrapped = connected(ways, &nodes, true).await;
     nodes.retain(|node, _| !wrapped.contains(node));
-    // An agent that is away takes no connection of any kind.
+    // Ignore peers that are also unreachable without the overlay.
     let plain = connected(ways, &nodes, false).await;
     nodes.retain(|node, _| plain.contains(node));
     if nodes.is_empty() {
@@ -129,19 +132,20 @@ async fn look_at_checksums(ways: &Ways, mut nodes: BTreeMap<Ipv4Addr, Peer>) -> 
             let nodes: Vec<&Ipv4Addr> = nodes.keys().collect();
             tracing::warn!(
                 ?nodes,
-                "wrapped connections to these nodes do not pass, though echoes do"
+                "TCP connections to these nodes fail over the overlay network, although ping works"
             );
         }
         Ok(better) => tracing::warn!(
             nodes = ?better,
-            "this host's card makes wrong checksums for wrapped packets to these nodes: the kernel makes them from now on"
+            "the network card computes wrong checksums for VXLAN packets to these nodes; \
+             disabled checksum offload"
         ),
-        Err(error) => tracing::warn!(%error, "who makes checksums can't be changed"),
+        Err(error) => tracing::warn!(%error, "cannot change checksum offload"),
     }
     true
 }
 
-/// Those whose agents take a connection, or refuse it.
+/// Returns the peers that accept or refuse a TCP connection to the agent port.
 async fn connected(
     ways: &Ways,
     nodes: &BTreeMap<Ipv4Addr, Peer>,
@@ -174,7 +178,7 @@ async fn connect(from: SocketAddr, to: SocketAddr, mark: Option<u32>) -> io::Res
 async fn pass(nodes: &BTreeMap<Ipv4Addr, u32>, size: u32) -> BTreeSet<Ipv4Addr> {
     let echo = Echo { size, times: TIMES, pause: PAUSE };
     echo.ask(nodes).await.unwrap_or_else(|error| {
-        tracing::debug!(%error, size, "ways to other nodes can't be tried");
+        tracing::debug!(%error, size, "cannot probe the path MTU to other nodes");
         BTreeSet::new()
     })
 }

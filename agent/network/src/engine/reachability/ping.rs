@@ -1,5 +1,5 @@
-//! Which hosts answer an echo request (RFC 792). The kernel does it by itself, and the usual firewalls
-//! let it.
+//! ICMP echo probes (RFC 792). The peer's kernel replies without an agent, and common firewalls
+//! allow it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
@@ -16,24 +16,26 @@ use tokio::time::timeout;
 
 const REQUEST: u8 = 8;
 const REPLY: u8 = 0;
-/// Of a request: the headers of IPv4 and ICMP.
+/// Combined size of the IPv4 and ICMP headers in bytes.
 const HEADERS: usize = 28;
 
-/// What is asked.
+/// Settings for an ICMP echo probe.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Echo {
-    /// The whole packets' length in bytes.
+    /// Total packet size in bytes.
     pub(crate) size: u32,
     pub(crate) times: u16,
     pub(crate) pause: Duration,
 }
 
 impl Echo {
-    /// Those of the hosts that answer. Each is asked with its mark, by which packets may go another way than others;
-    /// 0 is none. Where this host itself has no way to, nothing is known: that counts as an answer.
+    /// Pings the hosts and returns those that reply. Each request carries the host's routing mark,
+    /// or 0 for none. A host without a local route counts as replying, because its state is
+    /// unknown.
     ///
     /// # Errors
-    /// Nothing can be sent at all.
+    ///
+    /// Returns an error if the raw socket cannot be opened or configured.
     pub(crate) async fn ask(
         self,
         hosts: &BTreeMap<Ipv4Addr, u32>,
@@ -44,9 +46,9 @@ impl Echo {
         }
         let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
         let socket = socket(AddressFamily::Inet, SockType::Raw, flags, SockProtocol::Icmp)?;
-        // In one piece, whatever is known of the way.
+        // Never fragment, and ignore the cached path MTU.
         set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::PROBE)?;
-        // It sends and receives datagrams as those of UDP do.
+        // A raw socket uses the same datagram calls as a UDP socket.
         let socket = UdpSocket::from_std(socket.into())?;
         let id = (RandomState::new().hash_one(0) as u16).to_be_bytes();
         for number in 0..self.times {
@@ -79,11 +81,11 @@ impl Echo {
     }
 }
 
-/// The next host that answers.
+/// Waits for the next echo reply with this ID and returns its source.
 async fn reply(socket: &UdpSocket, id: [u8; 2]) -> Ipv4Addr {
     let mut buffer = [0; 256];
     loop {
-        // Each raw socket hears all that comes.
+        // A raw socket receives all ICMP packets.
         if let Ok((length, from)) = socket.recv_from(&mut buffer).await
             && let IpAddr::V4(host) = from.ip()
             && is_reply(&buffer[..length], id)
@@ -107,7 +109,8 @@ fn request(id: [u8; 2], number: u16, size: u32) -> Vec<u8> {
     packet
 }
 
-/// The packet begins with its IP header (raw(7)).
+/// Returns whether `packet`, which starts with an IP header (raw(7)), is an echo reply with this
+/// ID.
 fn is_reply(packet: &[u8], id: [u8; 2]) -> bool {
     let header = packet.first().map_or(0, |first| usize::from(first & 0x0f) * 4);
     matches!(packet.get(header..), Some([REPLY, 0, _, _, a, b, ..]) if [*a, *b] == id)
@@ -118,7 +121,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn this_host_answers() {
+    async fn loopback_replies_to_ping() {
         let hosts = BTreeMap::from([(Ipv4Addr::LOCALHOST, 0), (Ipv4Addr::new(127, 0, 0, 9), 0)]);
         for size in [64, 1400] {
             let echo = Echo { size, times: 3, pause: Duration::from_secs(1) };
@@ -130,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_has_its_checksum_and_a_reply_its_id() {
+    fn encodes_request_and_matches_reply_id() {
         assert_eq!(request([0x12, 0x34], 1, 0), [8, 0, 0xe5, 0xca, 0x12, 0x34, 0, 1]);
         assert_eq!(request([0x12, 0x34], 1, 1450).len(), 1430);
         let mut packet = vec![0x45; 20];

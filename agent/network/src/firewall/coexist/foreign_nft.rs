@@ -1,21 +1,21 @@
-//! Tables of nftables that others have: which of their chains may refuse what containers send and are
-//! sent, and what those lack.
+//! Detects foreign nftables chains that may block container traffic, and suggests rules to allow
+//! it.
 
 use crate::model::firewall::Family;
 use crate::model::name::Names;
 
-/// A chain that packets come by without a rule that leads there.
+/// An nftables chain that is attached to a netfilter hook.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct BaseChain {
     pub(super) family: String,
     pub(super) table: String,
     name: String,
     hook: String,
-    /// What no rule is about is dropped.
+    /// Whether the chain's policy is drop.
     drops: bool,
 }
 
-/// Those of what `nft list chains` writes.
+/// Parses the base chains from the output of `nft list chains`.
 pub(super) fn base_chains(listing: &str) -> Vec<BaseChain> {
     let (mut found, mut table, mut name) = (Vec::new(), ("", ""), "");
     for line in listing.lines() {
@@ -37,20 +37,20 @@ pub(super) fn base_chains(listing: &str) -> Vec<BaseChain> {
 }
 
 impl BaseChain {
-    /// Whether it is one of those that iptables has by nftables.
+    /// Returns whether this is the FORWARD or INPUT filter chain of iptables-nft.
     pub(super) fn is_of_iptables(&self, family: Family) -> bool {
         self.family == family.words("FAMILY")
             && self.table == "filter"
             && ["FORWARD", "INPUT"].contains(&self.name.as_str())
     }
 
-    /// Whether packets of these addresses come by.
+    /// Returns whether the chain sees packets of this address family.
     pub(super) fn is_of(&self, family: Family) -> bool {
         self.family == "inet" || self.family == family.words("FAMILY")
     }
 
-    /// Whether it may be in the way of an engine with that table. What a chain without such a policy
-    /// refuses is known of firewalld alone.
+    /// Returns whether the chain is outside the engine's table `own` and may block container
+    /// traffic. Only drop policies and firewalld are recognized.
     pub(super) fn may_refuse(&self, own: &str) -> bool {
         let is_in_the_way = match self.hook.as_str() {
             "forward" => self.drops || self.is_of_firewalld(),
@@ -64,22 +64,22 @@ impl BaseChain {
         self.table == "firewalld"
     }
 
-    /// What its owner can do.
+    /// Returns a warning that explains how to allow container traffic through this chain.
     pub(super) fn lacks(&self, names: &Names) -> String {
         let (veths, overlay) = (names.veths(), names.overlay());
         let Self { family, table, name, hook, .. } = self;
         if self.is_of_firewalld() {
             let veths = veths.replace('*', "+");
             return format!(
-                "firewalld lets published ports and services' addresses pass and nothing else of \
-                 containers; to let all pass: firewall-cmd --permanent --zone=trusted \
+                "firewalld blocks container traffic except to published ports and service VIPs; \
+                 to allow it, run: firewall-cmd --permanent --zone=trusted \
                  --add-interface={veths} --add-interface={overlay}; firewall-cmd --reload"
             );
         }
-        let chain = format!("the chain {name} of nftables' table {family} {table}");
+        let chain = format!("chain {name} in nftables table {family} {table}");
         if hook == "input" {
             return format!(
-                "{chain} drops what containers ask for names; it needs a rule: iifname \"{veths}\" \
+                "{chain} drops DNS queries from containers; add this rule: iifname \"{veths}\" \
                  ct status dnat ct original proto-dst 53 accept"
             );
         }
@@ -87,11 +87,11 @@ impl BaseChain {
             .into_iter()
             .flat_map(|way| [&veths, &overlay].map(|device| format!("{way} \"{device}\" accept")));
         let rules = rules.collect::<Vec<String>>().join("; ");
-        format!("{chain} drops what containers send and are sent; it needs the rules: {rules}")
+        format!("{chain} drops container traffic; add these rules: {rules}")
     }
 }
 
-/// Whether the table, as it is listed, has rules about the engine's devices.
+/// Returns whether a table listing has rules for the engine's veth interfaces.
 pub(super) fn knows(listing: &str, names: &Names) -> bool {
     listing.contains(&format!("\"{}\"", names.veths()))
 }
@@ -109,7 +109,7 @@ mod tests {
         table bridge filter {\n\tchain bridged {\n\t\ttype filter hook forward priority 0; policy drop;\n\t}\n}\n";
 
     #[test]
-    fn chains_that_may_be_in_the_way_are_found_with_their_owners() {
+    fn finds_chains_that_may_block_traffic() {
         let chains = base_chains(LISTING);
         let of_iptables = chains.iter().filter(|chain| chain.is_of_iptables(Family::V4));
         assert_eq!(of_iptables.count(), 1);
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_in_the_way_is_told_what_to_do() {
+    fn warning_suggests_missing_rules() {
         let chains = base_chains(LISTING);
         let names = Names::new("");
         let words =

@@ -1,12 +1,12 @@
-//! What the engine adds to the chains that iptables has of a host: which rules, where, and how to get
-//! there from what `iptables-save` writes.
+//! Computes the accept rules that the engine adds to the host's iptables chains, as a diff against
+//! `iptables-save` output.
 
 use std::collections::BTreeMap;
 
 use crate::firewall::iptables::Chains;
 use crate::model::name::Names;
 
-/// A chain of the engine's own, and the built-in one of `filter` that leads to it.
+/// An engine-owned chain and the built-in `filter` chain that jumps to it.
 #[derive(Debug, Clone)]
 pub(super) struct Addition {
     hook: &'static str,
@@ -14,8 +14,8 @@ pub(super) struct Addition {
     rules: Vec<String>,
 }
 
-/// The chains are named as those of the driver for iptables, which takes them over: each finds what the
-/// other has left.
+/// Returns the chains to add. They have the same names as the iptables driver's chains, so that
+/// either can take over chains left by the other.
 pub(super) fn additions(names: &Names) -> Vec<Addition> {
     let chains = Chains::new(names);
     let veths = names.veths().replace('*', "+");
@@ -32,23 +32,24 @@ pub(super) fn additions(names: &Names) -> Vec<Addition> {
             chain: chains.named("FORWARD"),
             rules: passing.map(|(way, device)| format!("{way} {device} -j ACCEPT")).collect(),
         },
-        // Containers ask their node for names: at port 53 of their gateways, from where they are led on.
+        // Containers send DNS queries to port 53 of their gateway, which is redirected to the
+        // node's DNS server.
         Addition { hook: "INPUT", chain: chains.named("INPUT"), rules: asking.collect() },
     ]
 }
 
-/// The text for `iptables-restore` after which all is in place, or nothing of the engine's is left; empty
-/// when it is so already.
+/// Returns the `iptables-restore` input that installs the chains, or removes them if they are not
+/// needed. Returns an empty string if nothing has to change.
 pub(super) fn change(additions: &[Addition], found: &str, is_wanted: bool) -> String {
     let filter = Filter::read(found);
     let lines: String = additions.iter().map(|one| filter.change(one, is_wanted)).collect();
     if lines.is_empty() { lines } else { format!("*filter\n{lines}COMMIT\n") }
 }
 
-/// A host's table `filter`.
+/// The host's parsed `filter` table.
 #[derive(Debug, Default)]
 struct Filter<'a> {
-    /// What becomes of a packet that no rule is about, by the chain.
+    /// Default policy of each chain.
     policies: BTreeMap<&'a str, &'a str>,
     rules: BTreeMap<&'a str, Vec<&'a str>>,
 }
@@ -70,7 +71,7 @@ impl<'a> Filter<'a> {
                 filter.policies.insert(chain, rest.split(' ').next().unwrap_or_default());
             }
             if let Some(rest) = line.strip_prefix("-A ") {
-                // A rule may count and do nothing else.
+                // A rule can be empty, in which case it only counts packets.
                 let (chain, rule) = rest.split_once(' ').unwrap_or((rest, ""));
                 filter.rules.entry(chain).or_default().push(rule);
             }
@@ -82,7 +83,8 @@ impl<'a> Filter<'a> {
         self.rules.get(chain).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// The engine's rules are counted and not compared: the program writes them in its own way.
+    /// Returns the commands that reconcile one chain. Rules are counted rather than compared
+    /// because `iptables-save` normalizes them.
     fn change(&self, addition: &Addition, is_wanted: bool) -> String {
         let Addition { hook, chain, rules } = addition;
         let jump = format!("-j {chain}");
@@ -101,7 +103,7 @@ impl<'a> Filter<'a> {
         if is_there && self.rules(chain).len() == rules.len() && jumps == 1 && is_reached {
             return String::new();
         }
-        // A chain that is there is emptied by its line.
+        // Declaring an existing chain flushes it.
         let mut text = format!(":{chain} - [0:0]\n");
         text.extend(rules.iter().map(|rule| format!("-A {chain} {rule}\n")));
         text.push_str(&without);
@@ -116,7 +118,7 @@ impl<'a> Filter<'a> {
     }
 }
 
-/// Whether it refuses everything that comes by.
+/// Returns whether the rule unconditionally drops or rejects packets.
 fn refuses(rule: &str) -> bool {
     rule == "-j DROP" || rule == "-j REJECT" || rule.starts_with("-j REJECT --reject-with ")
 }
@@ -136,21 +138,21 @@ mod tests {
         change(&additions(&Names::new("")), found, is_wanted)
     }
 
-    /// Docker's, with the engine's rules and jumps where those say.
+    /// Returns Docker's ruleset with the given engine rules and jumps inserted.
     fn with_own(own: &str, jumps: &str) -> String {
         let added = DOCKER.replace(":DOCKER-USER", &format!("{own}:DOCKER-USER"));
         added.replace("docker0 -j ACCEPT\n", &format!("docker0 -j ACCEPT\n{jumps}"))
     }
 
     #[test]
-    fn a_policy_that_drops_is_met_after_all_rules_of_the_host() {
+    fn appends_jump_when_policy_is_drop() {
         let expected = format!("*filter\n{OWN}-A FORWARD -j SHOAL-FORWARD\nCOMMIT\n");
         assert_eq!(change_of(DOCKER, true), expected);
         assert_eq!(change_of(&with_own(OWN, "-A FORWARD -j SHOAL-FORWARD\n"), true), "");
     }
 
     #[test]
-    fn a_last_rule_that_refuses_all_is_met_before_it() {
+    fn inserts_jump_before_catch_all_reject() {
         let found = "*filter\n:INPUT ACCEPT [0:0]\n:FORWARD ACCEPT [0:0]\n-A INPUT -i lo -j ACCEPT\n\
             -A INPUT\n-A INPUT -j REJECT --reject-with icmp-host-prohibited\n-A FORWARD -j DROP\nCOMMIT\n";
         let change = change_of(found, true);
@@ -158,7 +160,7 @@ mod tests {
         assert!(change.contains("\n-I FORWARD 1 -j SHOAL-FORWARD\n"), "{change}");
         let dns = " -i sh00+ -p udp -m conntrack --ctstate DNAT --ctorigdstport 53 -j ACCEPT\n";
         assert!(change.contains(dns), "{change}");
-        // Behind it, it is of no use.
+        // A jump after the catch-all rule is unreachable.
         let late = found
             .replace("-A FORWARD -j DROP\n", "-A FORWARD -j DROP\n-A FORWARD -j SHOAL-FORWARD\n");
         let moved = "-D FORWARD -j SHOAL-FORWARD\n-I FORWARD 1 -j SHOAL-FORWARD\n";
@@ -166,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_somebody_has_taken_away_or_doubled_is_put_right() {
+    fn repairs_missing_or_duplicate_rules() {
         let jump = "-A FORWARD -j SHOAL-FORWARD\n";
         let first = OWN.lines().next().unwrap().to_owned() + "\n";
         for harmed in [with_own(OWN, ""), with_own(&first, jump), with_own(OWN, &jump.repeat(2))] {
@@ -179,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_left_where_it_is_not_needed() {
+    fn removes_chains_when_not_needed() {
         let whole = with_own(OWN, "-A FORWARD -j SHOAL-FORWARD\n");
         let gone =
             "*filter\n-D FORWARD -j SHOAL-FORWARD\n-F SHOAL-FORWARD\n-X SHOAL-FORWARD\nCOMMIT\n";

@@ -1,4 +1,4 @@
-//! What iptables has no match for, as classic BPF for its `bpf` match.
+//! Classic BPF programs for the iptables `bpf` match, for conditions that have no native match.
 
 use crate::kernel::bpf::{
     self, IS, IS_X, LOAD_BYTE, LOAD_HEADER_LENGTH, LOAD_WORD, LOAD_WORD_BEHIND, MOVE_TO_X,
@@ -9,7 +9,8 @@ const ICMP_HEADER: u32 = 8;
 const IPV6_HEADER: u32 = 40;
 const ICMPV6: u32 = 58;
 
-/// Matches an ICMP error whose sender is whom the packet in it was for (RFC 792; RFC 4443, section 3).
+/// Returns bytecode that matches an ICMP error whose source is the destination of the quoted packet
+/// (RFC 792; RFC 4443, section 3).
 pub(super) fn is_own_error(family: Family) -> String {
     let is_sender = |at| [(MOVE_TO_X, 0), (LOAD_WORD, at), (IS_X, 0)];
     let mut program: Vec<bpf::Step> = Vec::new();
@@ -32,7 +33,7 @@ pub(super) fn is_own_error(family: Family) -> String {
     text(&bpf::first_of(&[(program, 1)], 0))
 }
 
-/// Matches a packet of IPv4 whose header has options.
+/// Returns bytecode that matches IPv4 packets with header options.
 pub(super) fn has_options() -> String {
     text(&bpf::first_of(&[(vec![(LOAD_BYTE, 0), (IS, bpf::PLAIN_IPV4)], 0)], 1))
 }

@@ -1,5 +1,5 @@
-//! Tables, and the names of the engine's chains in them. They carry the instance: several agents on one
-//! machine never meet.
+//! iptables tables and chain names. Chain names include the instance name, so that agents on the
+//! same host do not collide.
 
 use std::collections::hash_map::DefaultHasher;
 use std::fmt;
@@ -7,8 +7,8 @@ use std::hash::{Hash, Hasher};
 
 use crate::model::name::Names;
 
-/// A table of iptables, in the order in which they change: no packet is let pass by the last before
-/// the first says where it may go.
+/// An iptables table. Tables are updated in this order, so that filtering is in place before NAT
+/// forwards any packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Table {
     Filter,
@@ -40,16 +40,16 @@ impl fmt::Display for Table {
     }
 }
 
-/// The built-in chains; one of the engine's of the same name is jumped to from there.
+/// The built-in chains. Each jumps to the engine's chain with the same suffix.
 pub(super) const HOOKS: [&str; 5] = ["PREROUTING", "INPUT", "FORWARD", "OUTPUT", "POSTROUTING"];
 
-/// The most that the kernel takes for a chain's name (`XT_EXTENSION_MAXNAMELEN`, less its end).
+/// Maximum length of a chain name (`XT_EXTENSION_MAXNAMELEN` without the terminating NUL).
 const LONGEST: usize = 28;
-/// What is left of it for the instance beside the longest name of [`HOOKS`].
+/// Maximum length of the instance prefix, given the longest name in [`HOOKS`].
 const PREFIX: usize = LONGEST - "-POSTROUTING".len();
 const DIGITS: usize = 11;
 
-/// The names of one engine's chains.
+/// Generator of one engine's chain names.
 #[derive(Debug, Clone)]
 pub(crate) struct Chains {
     prefix: String,
@@ -58,7 +58,8 @@ pub(crate) struct Chains {
 impl Chains {
     pub(crate) fn new(names: &Names) -> Self {
         let table = names.table();
-        // Neither would `a` own the chains of `a-b`, nor `a` be `A`.
+        // Hash other names, so that instance `a` neither claims the chains of `a-b` nor collides
+        // with `A`.
         let is_plain = |one: u8| one.is_ascii_lowercase() || one.is_ascii_digit() || one == b'_';
         let prefix = if table.len() <= PREFIX && table.bytes().all(is_plain) {
             table.to_uppercase()
@@ -68,12 +69,12 @@ impl Chains {
         Self { prefix }
     }
 
-    /// The chain with that name.
+    /// Returns `name` with the instance prefix.
     pub(crate) fn named(&self, name: &str) -> String {
         format!("{}-{name}", self.prefix)
     }
 
-    /// The chain for a thing with a name of any length.
+    /// Returns a fixed-length chain name derived from a hash of `what`.
     pub(super) fn of(&self, what: &str) -> String {
         self.named(&hex(what)[..DIGITS])
     }
@@ -82,7 +83,7 @@ impl Chains {
         chain.strip_prefix(&self.prefix).is_some_and(|rest| rest.starts_with('-'))
     }
 
-    /// The built-in chain that one is jumped to from, if it is such.
+    /// Returns the built-in chain that jumps to `chain`, if any.
     pub(super) fn hook(&self, chain: &str) -> Option<&'static str> {
         let name = chain.strip_prefix(&self.prefix)?.strip_prefix('-')?;
         HOOKS.into_iter().find(|hook| *hook == name)
@@ -100,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_short_enough_and_nobody_elses() {
+    fn names_fit_limit_and_are_unique_per_instance() {
         let instances = ["", "b", "a-b", "a", "A", "an_instance_with_a_very_long_name"];
         let all: Vec<Chains> = instances.map(|name| Chains::new(&Names::new(name))).into();
         for (number, own) in all.iter().enumerate() {

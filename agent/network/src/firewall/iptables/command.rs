@@ -1,19 +1,19 @@
-//! The programs: they do the talking to the kernel, by whichever of its interfaces they are made for.
+//! Runs the iptables binaries, in either their legacy or their nft variant.
 
 use crate::error::NetworkError;
 use crate::kernel::subprocess::{self, Outcome};
 use crate::model::firewall::Family;
 
-/// How long others may hold the lock on all rules.
+/// Flag that sets the xtables lock timeout in seconds.
 pub(crate) const WAIT: &str = "--wait=20";
 
-/// Whether they are there and the kernel has tables. IPv6 is looked at when a network has it.
+/// Checks that the IPv4 binaries and kernel tables are available. IPv6 is checked separately.
 pub(super) async fn check() -> Result<(), NetworkError> {
     restore(Family::V4, "*nat\nCOMMIT\n*filter\nCOMMIT\n").await?;
     save(Family::V4).await.map(drop)
 }
 
-/// All rules of a family, without counters.
+/// Returns all rules of an address family, without counters.
 pub(super) async fn save(family: Family) -> Result<String, NetworkError> {
     let program = match family {
         Family::V4 => "iptables-save",
@@ -22,7 +22,7 @@ pub(super) async fn save(family: Family) -> Result<String, NetworkError> {
     run(program, &[], "").await
 }
 
-/// Puts a text in force, and leaves alone what it does not speak of.
+/// Applies `iptables-restore` input without flushing other rules.
 pub(super) async fn restore(family: Family, text: &str) -> Result<(), NetworkError> {
     if text.is_empty() {
         return Ok(());
@@ -34,7 +34,7 @@ pub(super) async fn restore(family: Family, text: &str) -> Result<(), NetworkErr
     run(program, &["--noflush", WAIT], text).await.map(drop)
 }
 
-/// What the program writes.
+/// Runs an iptables binary and returns its stdout.
 pub(crate) async fn run(
     program: &'static str,
     args: &[&str],
@@ -47,7 +47,7 @@ pub(crate) async fn run(
     }
 }
 
-/// What the program says, with the line that it says it of.
+/// Summarizes an iptables error and appends the input line that it refers to.
 fn reason(error: &str, input: &str) -> String {
     let said = error.lines().map(str::trim);
     let said: Vec<&str> =
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_shows_its_line() {
+    fn error_includes_failing_line() {
         let input = "*nat\n-D OUTPUT -j SHOAL-OUTPUT\nCOMMIT\n";
         for said in [
             "iptables-restore: line 2 failed\n",

@@ -1,20 +1,20 @@
-//! Rules that send new connections to a service's endpoints: by turns, or by the client's address. The
-//! nat table sees the first packet of a connection alone; the others keep their translation.
+//! iptables load balancing rules: round-robin, or sticky by client address. Only the first packet
+//! of a connection traverses the nat table, and conntrack translates the rest.
 
 use std::net::IpAddr;
 
 use crate::model::firewall::{Balanced, Family, Front};
 use crate::model::session_affinity;
 
-/// Buckets of clients at the least, as the other driver has it.
+/// Minimum number of client buckets, as in the nftables backend.
 const BUCKETS: usize = 128;
-/// The most values or ranges in one test (`XT_U32_MAXSIZE`).
+/// Maximum number of values or ranges in one u32 test (`XT_U32_MAXSIZE`).
 const MOST: usize = 10;
 
-/// The rules of the service's chain. One of them always matches.
+/// Returns the DNAT rules for a service's chain. One rule always matches.
 pub(super) fn rules(family: Family, balanced: &Balanced) -> Vec<String> {
     let Balanced { front, targets, sticky, .. } = balanced;
-    // A port can only be given together with its protocol.
+    // iptables accepts a port only together with a protocol.
     let (protocol, port) = match front {
         Front::Vip(_) => (String::new(), None),
         Front::Port { protocol, target, .. } => (format!("-p {protocol} "), Some(*target)),
@@ -39,8 +39,8 @@ fn destination(target: IpAddr, port: Option<u16>) -> String {
     }
 }
 
-/// Of what the rules before it have left, each target takes its share: with three of them every
-/// third, then every second, then all.
+/// Returns the round-robin match for a rule with `left` targets remaining. With three targets, the
+/// rules take every third connection, every second of the rest, and then all others.
 fn turn(left: usize) -> String {
     match left {
         1 => String::new(),
@@ -48,14 +48,14 @@ fn turn(left: usize) -> String {
     }
 }
 
-/// A rule for each ten of the buckets that a target has, and the last target takes the rest: with
-/// three targets about ten rules instead of as many as there are buckets. A bucket is the lowest bits of
-/// the address.
+/// Returns the matches and targets for sticky balancing, where the low bits of the client address
+/// select a bucket. Each rule covers up to ten bucket ranges and the last target is the default, so
+/// three targets need only about ten rules.
 fn by_address(family: Family, targets: &[IpAddr]) -> Vec<(String, IpAddr)> {
     let buckets = BUCKETS.max((4 * targets.len()).next_power_of_two());
     let owners: Vec<Option<usize>> =
         (0..buckets).map(|bucket| session_affinity::choose(bucket, targets)).collect();
-    // Where the last four bytes of the source address are (RFC 791, RFC 8200).
+    // Offset of the last four bytes of the source address (RFC 791, RFC 8200).
     let place = match family {
         Family::V4 => 12,
         Family::V6 => 20,
@@ -73,7 +73,7 @@ fn by_address(family: Family, targets: &[IpAddr]) -> Vec<(String, IpAddr)> {
     rules
 }
 
-/// The buckets that one has, as `7` or `7:9`.
+/// Formats the buckets of `owner` as values and ranges, such as `7` or `7:9`.
 fn ranges(owners: &[Option<usize>], owner: usize) -> Vec<String> {
     let mut ranges = Vec::new();
     let mut first = None;
@@ -97,7 +97,7 @@ fn ranges(owners: &[Option<usize>], owner: usize) -> Vec<String> {
 mod tests {
     use super::*;
 
-    /// Which target the rules give an address with these lowest bits.
+    /// Returns the target that the rules select for a bucket.
     fn chosen(rules: &[(String, IpAddr)], bucket: usize) -> IpAddr {
         let is_met = |matches: &str| {
             let Some((_, values)) = matches.trim().split_once('=') else { return true };
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn each_bucket_leads_to_its_owner() {
+    fn maps_each_bucket_to_its_owner() {
         for count in [1, 2, 3, 40] {
             let targets: Vec<IpAddr> = (0..count).map(|last| [10, 1, 0, last].into()).collect();
             let rules = by_address(Family::V4, &targets);

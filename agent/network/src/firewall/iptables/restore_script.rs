@@ -1,5 +1,5 @@
-//! The text for `iptables-restore --noflush` that leads from what there is to what is wanted. Without
-//! a flush, a line for a chain makes it, or empties it where it is; everything else stays.
+//! Generates `iptables-restore --noflush` input that turns the current rules into the desired ones.
+//! In this mode, declaring a chain creates or flushes it, and other chains are untouched.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -8,19 +8,19 @@ use super::chains::{Chains, Table};
 use super::rules::Rules;
 use super::save_parser::{Jump, Listing, Part};
 
-/// What changes in one table.
+/// Changes to one table.
 struct Change<'a> {
     /// Chains to write, with their rules.
     fill: Vec<(&'a String, &'a Vec<String>)>,
-    /// Chains to take away.
+    /// Chains to delete.
     remove: Vec<&'a String>,
-    /// Rules in others' chains to take away.
+    /// Rules to delete from chains that the engine does not own.
     cut: Vec<String>,
-    /// Chains that a jump is put first for.
+    /// Chains that need a jump at the top of their built-in chain.
     lead: Vec<&'a String>,
 }
 
-/// From rules that this engine has put in force itself: chains that are alike stay. Empty when all do.
+/// Returns an incremental update from the previously applied rules. Empty if no chain differs.
 pub(super) fn from_known(own: &Chains, before: &Rules, wanted: &Rules) -> String {
     let none = BTreeMap::new();
     let changes = Table::ALL.map(|table| {
@@ -43,13 +43,13 @@ pub(super) fn from_known(own: &Chains, before: &Rules, wanted: &Rules) -> String
     changes.concat()
 }
 
-/// From what was found: all is written, and each jump put first anew.
+/// Returns a full update from a listing, which rewrites every chain and reinserts every jump.
 pub(super) fn from_found(own: &Chains, found: &Listing, wanted: &Rules) -> String {
     let (none, nothing) = (BTreeMap::new(), Part::default());
     let changes = Table::ALL.map(|table| {
         let found = found.tables.get(&table).unwrap_or(&nothing);
         let wanted = wanted.tables.get(&table).unwrap_or(&none);
-        // A chain that somebody else's rule leads to can't be taken away before that rule is.
+        // A chain cannot be deleted while a foreign rule references it.
         let strangers = found.strangers.iter().filter(|rule| !wanted.contains_key(&rule.to));
         let change = Change {
             fill: wanted.iter().collect(),

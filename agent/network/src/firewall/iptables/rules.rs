@@ -1,6 +1,6 @@
-//! From a [`View`] to the rules of one family of addresses: chains by table. They do what those of
-//! nftables do, in the same order; what is a map there is a chain of comparisons here, reached only by
-//! the packets that it is about.
+//! Generates the iptables chains for one address family from a [`View`]. The rules mirror the
+//! nftables ruleset in the same order. Each nftables map becomes a chain of comparisons that only
+//! relevant packets traverse.
 
 mod filter;
 mod nat;
@@ -27,7 +27,8 @@ impl Rules {
         self.tables.is_empty()
     }
 
-    /// Without a network there is only what guards the node, and other nodes from who is on this one.
+    /// Builds the rules for `view`. Without networks, only the rules that protect this node and its
+    /// peers are generated.
     pub(super) fn new(chains: &Chains, names: &Names, view: &View) -> Self {
         let rules = Self::none(view.family);
         let mut writer = Writer { chains, names, view, rules };
@@ -62,7 +63,7 @@ impl Rules {
     }
 }
 
-/// A packet that has no socket has no owner either.
+/// Matches packets sent by a local process. Packets without a socket have no owner.
 const SENT_BY_A_PROGRAM: &str = "-m owner --uid-owner 0-4294967294";
 
 struct Writer<'a> {
@@ -73,13 +74,13 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// One more rule at the end of a chain.
+    /// Appends a rule to a named chain.
     fn add(&mut self, table: Table, chain: &str, rule: String) {
         let chains = self.rules.tables.entry(table).or_default();
         chains.entry(self.chains.named(chain)).or_default().push(rule);
     }
 
-    /// In a chain for a thing; its name.
+    /// Appends a rule to the chain whose name is hashed from `what`, and returns that name.
     fn add_of(&mut self, table: Table, what: &str, rule: String) -> String {
         let chain = self.chains.of(what);
         let chains = self.rules.tables.entry(table).or_default();
@@ -87,7 +88,7 @@ impl Writer<'_> {
         chain
     }
 
-    /// A rule for each network.
+    /// Appends one rule per network.
     fn each(&mut self, table: Table, chain: &str, rule: impl Fn(&Range) -> String) {
         for network in &self.view.networks {
             self.add(table, chain, rule(network));

@@ -1,31 +1,31 @@
-//! What there is of the engine's in one family: read from what `iptables-save` writes.
+//! Parses the engine's chains and jumps from `iptables-save` output.
 
 use std::collections::BTreeMap;
 
 use super::chains::{Chains, HOOKS, Table};
 use super::rules::Rules;
 
-/// Two are equal when nobody has changed anything between them.
+/// The engine's installed rules for one address family. Equality ignores foreign rules.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Listing {
     pub(super) tables: BTreeMap<Table, Part>,
 }
 
-/// What there is in one table.
+/// The engine's installed rules in one table.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Part {
-    /// The engine's chains and their rules, as the program writes them.
+    /// The engine's chains and their rules, as printed by `iptables-save`.
     pub(super) chains: BTreeMap<String, Vec<String>>,
-    /// The engine's own jumps to them, each with where it is.
+    /// The engine's jumps from built-in chains.
     pub(super) jumps: Vec<Jump>,
-    /// Other rules that lead to them. They are somebody else's.
+    /// Foreign rules that jump to the engine's chains.
     pub(super) strangers: Vec<Jump>,
 }
 
-/// A rule outside of the engine's chains that leads to one of those.
+/// A rule that jumps to one of the engine's chains from outside them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Jump {
-    /// The chain that it is in, and the rule.
+    /// Chain name followed by the rule.
     pub(super) rule: String,
     pub(super) to: String,
 }
@@ -71,8 +71,8 @@ impl Listing {
         Self { tables }
     }
 
-    /// Whether it may be these: chains and rules are as many, and each jump is there once. The program
-    /// writes rules in its own way, so they can't be compared.
+    /// Returns whether the chain names and rule counts match `rules` and each jump exists once.
+    /// Rule text cannot be compared because `iptables-save` normalizes it.
     pub(super) fn fits(&self, own: &Chains, rules: &Rules) -> bool {
         let (nothing, none) = (Part::default(), BTreeMap::new());
         Table::ALL.iter().all(|table| {
@@ -91,16 +91,16 @@ impl Listing {
 }
 
 impl Jump {
-    /// The engine's own.
+    /// Creates the engine's unconditional jump from `hook` to `chain`.
     pub(super) fn to(hook: &str, chain: &str) -> Self {
         Self { rule: format!("{hook} -j {chain}"), to: chain.to_owned() }
     }
 }
 
-/// The chain that a rule leads to. Nothing follows its name there.
+/// Returns the chain that a rule jumps to, which is always its last word.
 fn target(rule: &str) -> Option<&str> {
     let mut words = rule.rsplit(' ');
-    // A quote ends a text that only looks like it.
+    // A trailing quote means that the word is part of a quoted string.
     let target = words.next().filter(|word| !word.ends_with('"'))?;
     words.next().is_some_and(|word| matches!(word, "-j" | "-g")).then_some(target)
 }
@@ -137,7 +137,7 @@ COMMIT
     }
 
     #[test]
-    fn others_rules_are_not_the_engines() {
+    fn separates_foreign_rules() {
         let listing = Listing::read(&chains(), SAVED);
         assert_eq!(listing.tables.keys().collect::<Vec<_>>(), [&Table::Filter]);
         let part = &listing.tables[&Table::Filter];
@@ -150,7 +150,7 @@ COMMIT
     }
 
     #[test]
-    fn only_changes_of_the_engines_own_are_seen() {
+    fn detects_only_changes_to_own_rules() {
         let before = Listing::read(&chains(), SAVED);
         let read = |from: &str, to: &str| Listing::read(&chains(), &SAVED.replace(from, to));
         for (from, to) in [

@@ -1,4 +1,4 @@
-//! The driver for nftables: what is in force, and how it changes.
+//! Tracks the applied nftables ruleset and updates it.
 
 use crate::error::NetworkError;
 use crate::firewall::nft::ruleset::{self, Rules};
@@ -8,10 +8,11 @@ use crate::model::name::Names;
 use super::drift::Seal;
 use super::{Connection, Set, apply, check, delete_tables};
 
-/// The tables of one engine.
+/// The nftables firewall backend.
 pub(crate) struct Nft {
     names: Names,
-    /// None until this engine has put its first state in force: a table may be there from before.
+    /// The applied rules. `None` until the first apply, although a table from a previous run may
+    /// exist.
     rules: Option<Rules>,
     elements: Connection,
     seal: Seal,
@@ -35,21 +36,21 @@ impl Nft {
         Ok(())
     }
 
-    /// Containers and endpoints come and go by themselves; everything else replaces the tables.
+    /// Applies container and endpoint changes incrementally. Any other change replaces the tables.
     async fn put_in_force(&mut self, rules: &Rules) -> Result<(), NetworkError> {
         if let Some(before) = self.rules.clone()
             && let Some(change) = rules.change_from(&before)
         {
             match self.change(&before, rules, &change).await {
                 Ok(()) => return Ok(()),
-                // Somebody has changed the table: it is made anew.
-                Err(error) => tracing::info!(%error, "the table is not as it was left"),
+                // The table was modified externally. Fall back to replacing it.
+                Err(error) => tracing::info!(%error, "incremental nftables update failed; replacing the table"),
             }
         }
         apply(&rules.script()).await?;
         let has_six = |rules: &Rules| rules.tables.iter().any(|t| t.family == Family::V6);
         if !has_six(rules) && self.rules.as_ref().is_none_or(has_six) {
-            // A kernel without IPv6 has none, and refuses to be asked.
+            // This fails on a kernel without IPv6, where no such table can exist.
             let gone = delete_tables(&self.names.table(), &[Family::V6]).await;
             if self.rules.is_some() {
                 gone?;
@@ -85,10 +86,10 @@ impl Nft {
     pub(crate) async fn clear(&mut self) -> Result<(), NetworkError> {
         self.rules = None;
         let table = self.names.table();
-        // Without IPv6 in the kernel there is none of that.
+        // A kernel without IPv6 has no IPv6 table.
         let six = delete_tables(&table, &[Family::V6]).await;
         if let Err(error) = six {
-            tracing::debug!(%error, "no table of IPv6 to take away");
+            tracing::debug!(%error, "no IPv6 table to remove");
         }
         delete_tables(&table, &[Family::V4]).await
     }
@@ -101,9 +102,9 @@ impl Nft {
             let before = Seal::now();
             restored = apply(&rules.script()).await.map(|()| true);
             self.seal.renew_since(before);
-            // Now, so that others who change their own rules all the time don't hide how it looks.
+            // Capture the baseline now, before frequent changes to other tables prevent it.
             if restored.is_ok() && self.seal.is_broken(&table, &families).await {
-                tracing::debug!(table, "the rules change all the time");
+                tracing::debug!(table, "nftables ruleset changed again right after it was restored");
             }
         }
         restored

@@ -1,5 +1,5 @@
-//! The number of the last change to any of the host's rules (NFT_MSG_GETGEN of
-//! linux/netfilter/nf_tables.h): who changed something is not told, but that nobody did is.
+//! Reads the nftables ruleset generation (NFT_MSG_GETGEN in linux/netfilter/nf_tables.h). An
+//! unchanged generation proves that no rule on the host has changed.
 
 use std::io;
 
@@ -11,10 +11,11 @@ use crate::kernel::netlink::{count_acks, frames, netfilter_request, netfilter_so
 /// Size of `struct nfgenmsg` in bytes.
 const NETFILTER_HEADER_LEN: usize = 4;
 
-/// The number as it is now.
+/// Returns the current ruleset generation.
 ///
 /// # Errors
-/// The kernel does not tell.
+///
+/// Returns an error if the netlink request fails.
 pub(crate) fn generation() -> io::Result<u32> {
     let socket = netfilter_socket()?;
     let message = NfTablesMessage::GetGen(GenMessage { attributes: Vec::new() });

@@ -1,5 +1,5 @@
-//! From a [`View`] to the rules of one nftables table, as the text of one transaction. Lookups are by
-//! map: what a packet costs does not grow with the number of services.
+//! Generates the nftables script for a [`View`]. Lookups use sets and maps, so the per-packet cost
+//! does not grow with the number of services.
 
 mod chains;
 mod load_balance;
@@ -21,7 +21,7 @@ use chains::{
 };
 use load_balance::Balance;
 
-/// The rules of a table for each family of addresses.
+/// The nftables ruleset, with one table per address family.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Rules {
     pub(crate) tables: Vec<Table>,
@@ -32,18 +32,18 @@ impl Rules {
         Self { tables: views.iter().map(|view| table(names, view)).collect() }
     }
 
-    /// Those of addresses that there are rules for.
+    /// Returns the address families that have a table.
     pub(crate) fn families(&self) -> Vec<Family> {
         self.tables.iter().map(|table| table.family).collect()
     }
 
-    /// The text of one transaction that replaces what was there.
+    /// Returns a script that atomically replaces the tables.
     pub(crate) fn script(&self) -> String {
         self.tables.iter().map(Table::script).collect()
     }
 
-    /// The text of one transaction that makes these of `before`, but for the containers' addresses;
-    /// none when whole tables have to be replaced.
+    /// Returns a script that updates `before` to these rules, except for the container address set.
+    /// Returns `None` if the tables must be replaced.
     pub(crate) fn change_from(&self, before: &Self) -> Option<String> {
         if self.tables.len() != before.tables.len() {
             return None;
@@ -53,35 +53,36 @@ impl Rules {
     }
 }
 
-/// A table's rules. What comes and goes with containers and endpoints is apart, so that it can change
-/// alone.
+/// One nftables table. Parts that change with containers and endpoints are stored separately for
+/// incremental updates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Table {
     pub(crate) family: Family,
-    /// The words for the family and the table.
+    /// Family and name of the table, in nft syntax.
     table: String,
-    /// The table but for what follows.
+    /// Static text of the table, with placeholders for the dynamic parts.
     frame: String,
-    /// Of one rule each: name and rule.
+    /// Single-rule chains, as (name, rule).
     chains: Vec<(String, String)>,
-    /// Elements of the sets and maps of [`PARTS`], in their order.
+    /// Elements of each set or map in [`PARTS`], in the same order.
     parts: [Vec<String>; PARTS.len()],
-    /// The containers' addresses.
+    /// Addresses of local containers.
     pub(crate) own: BTreeSet<IpAddr>,
 }
 
-/// The set of pairs of a container's address with itself: who calls its own service.
+/// Name of the set that pairs each local container address with itself, to detect hairpin
+/// connections.
 pub(crate) const OWN: &str = "own";
-/// Where in the frame that set, and the chains, belong.
+/// Template placeholders for the hairpin set and the dynamic chains.
 const OWN_PLACE: &str = "OWN_PLACE";
 const CHAINS_PLACE: &str = "CHAINS_PLACE";
 
-/// A set or map whose elements change alone.
+/// A set or map whose elements are updated incrementally.
 struct Part {
     name: &'static str,
     head: &'static str,
     kind: &'static str,
-    /// Where in the frame it belongs.
+    /// Placeholder in the table template.
     place: &'static str,
 }
 
@@ -139,7 +140,7 @@ const PARTS: [Part; 11] = [
     },
 ];
 
-/// An element of [`OWN`].
+/// Encodes an address as an element of [`OWN`].
 pub(crate) fn own_key(address: IpAddr) -> Vec<u8> {
     match address {
         IpAddr::V4(address) => [address.octets(), address.octets()].concat(),
@@ -167,7 +168,8 @@ impl Table {
         text.replace(CHAINS_PLACE, &chains)
     }
 
-    /// What it costs does not grow with the table.
+    /// Returns a script with only the differences from `before`, or `None` if the static text
+    /// differs.
     fn change_from(&self, before: &Self) -> Option<String> {
         if self.frame != before.frame {
             return None;
@@ -293,7 +295,7 @@ fn table(names: &Names, view: &View) -> Table {
         Family::V6 => (NEIGHBOURS, NOT_LINK_LOCAL, AUTHENTICATED),
     };
     let chains = chains
-        .replace("    STRANGERS\n", strangers)
+        .replace("    RESTRICT_HOST_FORWARDING\n", strangers)
         .replace("    WRAPPED_BY_CONTAINERS\n", wrapped_here)
         .replace("    WRAPPED_BY_OTHERS\n", wrapped_by_others)
         .replace("    STRANGE_ERRORS\n", STRANGE_ERRORS)
@@ -356,7 +358,8 @@ fn table(names: &Names, view: &View) -> Table {
     Table { family, table, frame, chains, parts, own: view.own.clone() }
 }
 
-/// Ports that lead nowhere: those at all addresses, and those at one.
+/// Returns the set elements for ports without endpoints: those on all addresses, and those on a
+/// specific address.
 fn refused(view: &View) -> (Vec<String>, Vec<String>) {
     let (mut all, mut at_one) = (Vec::new(), Vec::new());
     for (protocol, port, at) in &view.refused {
@@ -368,7 +371,8 @@ fn refused(view: &View) -> (Vec<String>, Vec<String>) {
     (all, at_one)
 }
 
-/// Where nobody answers for the cluster, who has the host's own port for names is not asked either: it may be a container.
+/// Returns rules that reject DNS queries on gateways without an embedded DNS listener. They would
+/// otherwise reach whatever has bound port 53 on the host, possibly a container.
 fn without_names(view: &View) -> String {
     let silent = view.networks.iter().filter(|one| one.dns.is_none());
     let rule = |Range { gateway, .. }: &Range| {
@@ -378,7 +382,7 @@ fn without_names(view: &View) -> String {
 }
 
 impl Family {
-    /// A text for a family: the rules of both are alike but for these words.
+    /// Expands the family-specific placeholders in a rule template.
     pub(crate) fn words(self, text: &str) -> String {
         let (family, address, unreachable, echo) = match self {
             Self::V4 => ("ip", "ipv4_addr", "icmp type host-unreachable", "icmp type echo-request"),
@@ -403,7 +407,7 @@ impl Family {
     }
 }
 
-/// Where no network has the family: what guards the node, and other nodes from who is on this one.
+/// Returns the table for a family that no network uses. It only protects this node and its peers.
 fn guard(names: &Names, view: &View, table: &str) -> String {
     let mut text = format!("table {table} {{}}\ndelete table {table}\ntable {table} {{\n");
     if view.family == Family::V6 {
@@ -431,7 +435,8 @@ fn guard(names: &Names, view: &View, table: &str) -> String {
         .replace("WRAPPED", &format!("{:#x}", marks::WRAPPED))
 }
 
-/// Devices that forwarded nothing before containers needed it; returns the rules that keep it so.
+/// Appends the sets of interfaces that had forwarding disabled before the engine enabled it.
+/// Returns the rules that keep them from forwarding.
 fn closed(text: &mut String, devices: &[Device]) -> &'static str {
     if devices.is_empty() {
         return "";
@@ -444,7 +449,8 @@ fn closed(text: &mut String, devices: &[Device]) -> &'static str {
     STRANGERS
 }
 
-/// The other nodes' addresses and the mark of each; returns what runs on each.
+/// Appends the peer set and the mark and zone maps. Returns the `node . container` elements for
+/// remote containers.
 fn nodes(text: &mut String, others: &Others, place: &str) -> Vec<String> {
     let peers: Vec<String> = others.marks.iter().map(|(peer, _)| peer.to_string()).collect();
     let by_sender = |value: fn(u32) -> String| -> Vec<String> {
@@ -456,7 +462,7 @@ fn nodes(text: &mut String, others: &Others, place: &str) -> Vec<String> {
     text.push_str(place);
     set(text, "map senders", "ether_addr : mark", &by_sender(|mark| format!("{mark:#x}")));
     let zones = by_sender(|mark| marks::zone(mark).to_string());
-    // A zone is of a type that has no name.
+    // The zone type has no name in nft, so use `typeof`.
     set_of(text, "map zones", "typeof ether saddr : ct zone", &zones);
     others.homes.iter().map(|(address, node)| format!("{node} . {address}")).collect()
 }

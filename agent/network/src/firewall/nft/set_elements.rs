@@ -1,6 +1,5 @@
-//! Changes a set's elements over netlink, in one transaction and without a process: about a
-//! hundred times quicker than a script, and the rules stay in place. The messages are those of
-//! linux/netfilter/nf_tables.h.
+//! Updates set elements over netlink in one transaction (linux/netfilter/nf_tables.h). This is
+//! about 100 times faster than running `nft` and leaves the rules in place.
 
 use std::io;
 
@@ -16,15 +15,15 @@ use netlink_sys::Socket;
 use crate::kernel::netlink::{count_acks, netfilter_request, netfilter_socket, receive};
 use crate::model::firewall::Family;
 
-/// Of one message: an attribute's length is 16 bits.
+/// Maximum number of elements per message, because attribute lengths have 16 bits.
 const MOST: usize = 1000;
 
-/// The connection to the kernel. It is kept: closing one makes the kernel wait until what earlier
-/// changes have taken out is freed, which takes longer than all the rest of a container's start.
+/// A persistent netlink socket. Closing it blocks until the kernel has freed deleted elements,
+/// which takes longer than the rest of a container start.
 #[derive(Default)]
 pub(crate) struct Connection(Option<Socket>);
 
-/// A set of a table.
+/// Identifier of an nftables set.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Set<'a> {
     pub(crate) table: &'a str,
@@ -33,12 +32,13 @@ pub(crate) struct Set<'a> {
 }
 
 impl Connection {
-    /// Takes elements out of the set and puts others in. An element is its key's bytes; each part
-    /// of a concatenation is padded to four.
+    /// Atomically removes and adds set elements. Elements are raw keys, with each part of a
+    /// concatenation padded to four bytes.
     ///
     /// # Errors
-    /// The kernel refuses, for instance because the set is not there or lacks an element to take
-    /// out. Nothing has changed then.
+    ///
+    /// Returns an error if the kernel rejects the batch, for example because the set or an element
+    /// to remove does not exist. The set is then unchanged.
     pub(crate) fn change(
         &mut self,
         set: Set<'_>,
@@ -49,7 +49,7 @@ impl Connection {
             Some(socket) => socket,
             None => netfilter_socket()?,
         };
-        // After an error its answers may not have been read to the end: it is not kept.
+        // Drop the socket on error, because it may hold unread responses.
         change(&mut socket, set, remove, add)?;
         self.0 = Some(socket);
         Ok(())

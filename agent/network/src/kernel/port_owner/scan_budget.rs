@@ -1,15 +1,15 @@
-//! Time for searches that others can make as long as they like: any login can have a million sockets. The node's network waits
-//! meanwhile.
+//! Time budget for procfs searches. They block network updates, and any local user can slow them
+//! down by opening a million sockets.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// What can be had at once after a rest.
+/// Maximum search time after an idle period.
 const BURST: Duration = Duration::from_millis(500);
-/// Searches take one part in so many of the time.
+/// Ratio of wall-clock time to permitted search time.
 const SHARE: u32 = 10;
 
-/// When all that was spent has been made up for.
+/// A time budget, stored as the instant at which it is fully replenished.
 pub(super) struct Budget(Mutex<Option<Instant>>);
 
 impl Budget {
@@ -17,7 +17,7 @@ impl Budget {
         Self(Mutex::new(None))
     }
 
-    /// `search` is told until when it may go on.
+    /// Runs `search` with a deadline and charges the elapsed time to the budget.
     pub(super) fn spend<T>(&self, search: impl FnOnce(Instant) -> T) -> T {
         let mut rested = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let begin = Instant::now();
@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_search_that_takes_all_leaves_little_to_the_next() {
+    fn long_search_exhausts_budget() {
         let budget = Budget::new();
         let left = |until: Instant| until.saturating_duration_since(Instant::now());
         budget.spend(|until| std::thread::sleep(left(until)));

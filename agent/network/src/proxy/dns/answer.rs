@@ -1,4 +1,4 @@
-//! From a query to its response, as far as the node's own names go. Pure.
+//! Builds DNS responses for names known to this node. Performs no I/O.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -19,14 +19,14 @@ const MAX_EDNS_PAYLOAD: u16 = 1232;
 /// small packet expand to thousands of names.
 const MAX_SECTION_ENTRIES: u16 = 4;
 
-/// What to do about a packet.
+/// The action to take for a received packet.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Answer {
-    /// Send this.
+    /// Send this response.
     Response(Vec<u8>),
-    /// Not a name of this node's: ask the host's resolvers.
+    /// Forward the query upstream because the name is not known locally.
     Forward,
-    /// No query; an answer could start a loop.
+    /// Drop the packet. It is not a query, and responding could start a loop.
     Ignore,
 }
 
@@ -91,7 +91,7 @@ fn zone_key(name: &Name) -> Option<String> {
     String::from_utf8(labels.join(&b'.').to_ascii_lowercase()).ok()
 }
 
-/// All of them, each query's beginning with another.
+/// Returns all addresses, rotated by the query ID for round-robin load balancing.
 fn in_turn<T>(addresses: &BTreeSet<T>, id: u16) -> impl Iterator<Item = &T> {
     let turn = usize::from(id).checked_rem(addresses.len()).unwrap_or_default();
     addresses.iter().cycle().skip(turn).take(addresses.len())
@@ -142,12 +142,12 @@ fn encode(query: &Message, response: &Message, datagram: bool) -> Option<Vec<u8>
     Some(bytes)
 }
 
-/// The response when nobody could be asked.
+/// Builds a SERVFAIL response, for when no upstream resolver is available.
 pub(super) fn server_failure(packet: &[u8]) -> Option<Vec<u8>> {
     refusal(packet, ResponseCode::ServFail)
 }
 
-/// The response to one who may not ask anybody else.
+/// Builds an NXDOMAIN response, for clients that may not use upstream resolvers.
 pub(super) fn no_such_name(packet: &[u8]) -> Option<Vec<u8>> {
     refusal(packet, ResponseCode::NXDomain)
 }

@@ -1,5 +1,5 @@
-//! Answers of the host's resolvers, for as long as their records allow (RFC 1035, section 3.2.1; RFC 2308
-//! for names that are not there). Pure: time comes in.
+//! Cache of upstream DNS responses, honoring record TTLs (RFC 1035, section 3.2.1) and negative
+//! caching (RFC 2308). The caller supplies the current time.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -9,17 +9,17 @@ use hickory_proto::op::{Header, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
 
-/// Kept at the most, however long their records allow.
+/// Maximum time to cache a response, regardless of its TTL.
 const LONGEST: Duration = Duration::from_secs(3600);
-/// What is not there may come at any time.
+/// Maximum time to cache a negative response. Short, because the name may be created at any time.
 const LONGEST_NONE: Duration = Duration::from_secs(60);
-/// Bytes of answers at the same time.
+/// Maximum cache size in bytes.
 const MOST: usize = 1 << 20;
-/// What one costs beside its own bytes.
+/// Estimated overhead per entry in bytes.
 const OVERHEAD: usize = 256;
 
-/// Two generations: when the younger one has half of the room, it becomes the older one, which goes. So
-/// nothing is ever searched for what is over, however many names are asked for once.
+/// A two-generation cache. When the young generation reaches half the capacity, it replaces the old
+/// one. This avoids scanning for expired entries.
 #[derive(Debug)]
 pub(super) struct Cache<K> {
     young: Generation<K>,
@@ -29,14 +29,14 @@ pub(super) struct Cache<K> {
 #[derive(Debug)]
 struct Generation<K> {
     entries: HashMap<K, Entry>,
-    /// What they cost together.
+    /// Total size of the entries, including overhead.
     bytes: usize,
 }
 
 #[derive(Debug)]
 struct Entry {
     response: Vec<u8>,
-    /// Where the records' times to live stand in it.
+    /// Offsets of the TTL fields in the response.
     lifetimes: Vec<usize>,
     from: Instant,
     until: Instant,
@@ -61,7 +61,8 @@ impl Entry {
 }
 
 impl<K: Hash + Eq> Cache<K> {
-    /// The response as a resolver would give it now; its id is the first asker's.
+    /// Returns the cached response with its TTLs reduced by its age. The caller must replace the
+    /// message ID.
     pub(super) fn get(&self, key: &K, now: Instant) -> Option<Vec<u8>> {
         let kept = [&self.young, &self.old].into_iter().filter_map(|one| one.entries.get(key));
         let entry = kept.into_iter().find(|entry| now < entry.until)?;
@@ -75,7 +76,7 @@ impl<K: Hash + Eq> Cache<K> {
         Some(response)
     }
 
-    /// Keeps a response, unless it says that it is not to be kept.
+    /// Stores a response if it is cacheable.
     pub(super) fn put(&mut self, key: K, response: &[u8], now: Instant) {
         let Some((lifetimes, lifetime)) = lifetime(response) else { return };
         if lifetime.is_zero() {
@@ -92,7 +93,8 @@ impl<K: Hash + Eq> Cache<K> {
     }
 }
 
-/// Where the times to live stand, and how long the whole may be kept; none for what may not.
+/// Returns the offsets of the TTL fields and how long the response may be cached, or `None` if it
+/// is not cacheable.
 fn lifetime(response: &[u8]) -> Option<(Vec<usize>, Duration)> {
     let mut decoder = BinDecoder::new(response);
     let Header { metadata, counts } = Header::read(&mut decoder).ok()?;
@@ -107,7 +109,7 @@ fn lifetime(response: &[u8]) -> Option<(Vec<usize>, Duration)> {
     }
     let mut lifetimes = Vec::new();
     let mut shortest = None;
-    // How long it is known that there is nothing.
+    // Negative caching TTL, from the SOA record.
     let mut none = None;
     for _ in 0..answers + others {
         // The TTL follows the name, the type and the class (RFC 1035, section 4.1.3).
@@ -166,14 +168,14 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_kept_as_long_as_its_shortest_record() {
+    fn caches_for_shortest_ttl() {
         assert_eq!(kept(&response(ResponseCode::NoError, &[300, 20], None)), Some(20));
         assert_eq!(kept(&response(ResponseCode::NoError, &[300, 0], None)), None);
         assert_eq!(kept(&response(ResponseCode::NoError, &[9_000], None)), Some(3600));
     }
 
     #[test]
-    fn what_is_not_there_is_kept_as_its_zone_says() {
+    fn caches_negative_response_for_soa_ttl() {
         assert_eq!(kept(&response(ResponseCode::NXDomain, &[], Some((40, 30)))), Some(30));
         assert_eq!(kept(&response(ResponseCode::NXDomain, &[], Some((10, 30)))), Some(10));
         assert_eq!(kept(&response(ResponseCode::NoError, &[], Some((900, 900)))), Some(60));
@@ -182,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn records_say_how_long_they_have_left() {
+    fn decrements_ttls() {
         let mut cache = Cache::default();
         let now = Instant::now();
         cache.put(1, &response(ResponseCode::NoError, &[300, 20], None), now);
@@ -193,14 +195,14 @@ mod tests {
     }
 
     #[test]
-    fn no_more_is_kept_than_there_is_room_for_and_the_newest_stay() {
+    fn evicts_oldest_entries_when_full() {
         let mut cache = Cache::default();
         let now = Instant::now();
         let large = response(ResponseCode::NoError, &[300; 1000], None);
         for _ in 0..3 {
             (0..10).for_each(|key| cache.put(key, &large, now));
         }
-        assert_eq!(cache.young.bytes, 10 * (large.len() + OVERHEAD), "again is not more");
+        assert_eq!(cache.young.bytes, 10 * (large.len() + OVERHEAD), "replacing an entry must not grow the cache");
         (0..1000).for_each(|key| cache.put(key, &large, now));
         assert!(cache.young.bytes + cache.old.bytes <= MOST);
         assert!(cache.get(&0, now).is_none());
@@ -208,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_message_is_not_kept() {
+    fn does_not_cache_malformed_response() {
         let whole = response(ResponseCode::NoError, &[300], Some((40, 30)));
         for length in 0..whole.len() {
             assert_eq!(kept(&whole[..length]), None, "cut at {length}");

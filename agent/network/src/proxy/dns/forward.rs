@@ -1,5 +1,5 @@
-//! Queries for the rest of the world: handed to the host's resolvers as they are, or to those that the
-//! container has of its own, and the answer handed back as it is.
+//! Forwards queries for external names to the host's or the container's configured resolvers, and
+//! relays the responses.
 
 use std::collections::HashMap;
 use std::fs;
@@ -17,26 +17,28 @@ use super::cache::Cache;
 use super::locked;
 use super::resolvers::Resolvers;
 
-/// For one try with one resolver.
+/// Timeout for one query to one resolver.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Resolvers that are asked one after the other, as the C library does.
+/// Maximum number of resolvers to try, as in libc.
 const MAX_SERVERS: usize = 3;
-/// The host's are looked up again after this: it changes networks, also while there is no agent.
+/// Interval after which resolv.conf is read again. The host can change networks even while the
+/// agent is stopped.
 const SAME: Duration = Duration::from_millis(100);
 
-/// A longer one is answered, and not kept: a name has 255 bytes at the most (RFC 1035, section 2.3.4).
+/// Responses to queries longer than this many bytes are not cached. A name has at most 255 bytes
+/// (RFC 1035, section 2.3.4).
 const LONGEST: usize = 512;
 
 #[derive(Default)]
 pub(super) struct Forwarder {
     cache: Mutex<Cache<Question>>,
-    /// What resolvers are being asked: whoever asks the same waits for that answer.
+    /// In-flight upstream queries. Identical queries share one response.
     under_way: Mutex<HashMap<Question, Answer>>,
     host: Mutex<Option<Host>>,
     resolvers: Resolvers,
 }
 
-/// The host's resolvers.
+/// Cached resolver list from the host's resolv.conf.
 struct Host {
     resolv_conf: PathBuf,
     read: Instant,
@@ -45,7 +47,7 @@ struct Host {
 
 type Answer = Arc<OnceCell<Option<Vec<u8>>>>;
 
-/// What makes one answer serve for another: all but the query's id.
+/// Cache key: the resolvers, the transport and the query without its ID.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Question {
     servers: Vec<SocketAddr>,
@@ -54,7 +56,7 @@ struct Question {
 }
 
 impl Forwarder {
-    /// Those that the host asks itself.
+    /// Returns the host's resolvers.
     pub(super) fn host_servers(&self, resolv_conf: &Path) -> Vec<SocketAddr> {
         let mut host = locked(&self.host);
         let is_new = |host: &&Host| host.read.elapsed() < SAME && host.resolv_conf == resolv_conf;
@@ -66,8 +68,8 @@ impl Forwarder {
         servers
     }
 
-    /// The first answer that one of the resolvers gives, or one that it has given before and that may be kept
-    /// still; none when all are silent.
+    /// Returns a cached response, or queries the resolvers in order. Returns `None` if none
+    /// responds.
     pub(super) async fn ask(
         &self,
         query: &[u8],
@@ -89,7 +91,8 @@ impl Forwarder {
         let answer = Arc::clone(locked(&self.under_way).entry(question.clone()).or_default());
         let response = answer.get_or_init(|| self.ask_servers(&question)).await.clone();
         let mut under_way = locked(&self.under_way);
-        // The first to wake up puts it away; by then others may be asking anew.
+        // The first waiter to wake removes the entry. Later waiters must not remove that of a newer
+        // query.
         if under_way.get(&question).is_some_and(|current| Arc::ptr_eq(current, &answer)) {
             under_way.remove(&question);
             drop(under_way);
@@ -101,10 +104,10 @@ impl Forwarder {
     }
 
     async fn ask_servers(&self, question: &Question) -> Option<Vec<u8>> {
-        // One that can't tell, or won't, says nothing about the others (as the C library has it).
+        // As in libc, try the next resolver after a failure or refusal.
         let mut refusal = None;
         for server in &question.servers {
-            // The client's id is its own to choose, and the answer is for others too.
+            // Do not reuse the client's ID: a known ID would help it poison the shared cache.
             let asked = self.resolvers.ask(*server, &question.rest, question.datagram);
             match timeout(PATIENCE, asked).await {
                 Ok(Some(response)) if is_refusal(&response) => {
@@ -118,7 +121,7 @@ impl Forwarder {
     }
 }
 
-/// SERVFAIL, NOTIMP or REFUSED (RFC 1035, section 4.1.1).
+/// Returns whether the response code is SERVFAIL, NOTIMP or REFUSED (RFC 1035, section 4.1.1).
 fn is_refusal(response: &[u8]) -> bool {
     use ResponseCode::{NotImp, Refused, ServFail};
     Header::from_bytes(response)
@@ -144,7 +147,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn those_who_ask_the_same_at_once_wait_for_one_answer() {
+    async fn deduplicates_concurrent_queries() {
         let resolver = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let forwarder = Forwarder::default();
         let question = |name| Question {
@@ -158,7 +161,7 @@ mod tests {
             let patience = Duration::from_millis(100);
             while let Ok(received) = timeout(patience, resolver.recv_from(&mut buffer)).await {
                 let (length, client) = received.unwrap();
-                // The same with the sign of a response.
+                // Echo the query with the response flag set.
                 buffer[2] |= 0x80;
                 resolver.send_to(&buffer[..length], client).await.unwrap();
                 count += 1;
@@ -174,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_can_not_tell_is_not_the_last_to_be_asked() {
+    async fn tries_next_resolver_after_failure() {
         const SERVFAIL: u8 = 2;
         const REFUSED: u8 = 5;
         let mut resolvers = Vec::new();

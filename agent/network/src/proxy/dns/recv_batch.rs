@@ -1,4 +1,5 @@
-//! Datagrams, as many at once as have come: of a flood of questions, most are taken in only to be passed over.
+//! Batched datagram reception with recvmmsg(2). Keeps the cost low during a query flood, when most
+//! packets are read only to be dropped.
 
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
@@ -9,12 +10,12 @@ use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
 const AT_ONCE: usize = 32;
-/// For one; its rest is cut off.
+/// Buffer size per datagram in bytes. Longer datagrams are truncated.
 const ROOM: usize = 4096;
 
 pub(super) struct Arrivals {
     buffer: Vec<u8>,
-    /// The length of each, and who has sent it.
+    /// Length and sender of each received datagram.
     come: Vec<(usize, SocketAddr)>,
 }
 
@@ -25,14 +26,14 @@ impl Default for Arrivals {
 }
 
 impl Arrivals {
-    /// Takes in the next, in the place of the last: none where another process that takes over was faster. Whether
-    /// there may be more.
+    /// Replaces the batch with the pending datagrams and returns whether more may be pending. The
+    /// batch can be empty if another process read them first during a handover.
     pub(super) fn receive(&mut self, socket: &UdpSocket) -> io::Result<bool> {
         let Self { buffer, come } = self;
         come.clear();
         let taken = socket.try_io(Interest::READABLE, || {
             take_in(socket, buffer, come)?;
-            // The socket is empty, and is not looked at again before the next has come.
+            // A partial batch means that the socket is drained, so clear its readiness.
             if come.len() < AT_ONCE { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(true) }
         });
         match taken {
@@ -57,7 +58,7 @@ fn take_in(
     let mut rooms: Vec<[IoSliceMut<'_>; 1]> = rooms.collect();
     let flags = MsgFlags::MSG_DONTWAIT;
     let received = recvmmsg(socket.as_raw_fd(), &mut headers, rooms.iter_mut(), flags, None)?;
-    // Each has a sender; without one, the others would be taken for each other's.
+    // Use a placeholder for a missing sender, to keep the entries aligned with their buffers.
     let nobody = SocketAddr::from(([0, 0, 0, 0], 0));
     come.extend(received.map(|one| {
         let sender = one.address.as_ref().and_then(crate::proxy::sender);
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn all_that_have_come_are_taken_in_with_who_asks() {
+    async fn receives_all_datagrams_with_senders() {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let clients = [
             UdpSocket::bind("127.0.0.1:0").await.unwrap(),

@@ -1,9 +1,9 @@
-//! Those who are asked about the rest of the world, by UDP or by TCP.
+//! UDP and TCP client for upstream DNS resolvers.
 //!
-//! Questions by UDP that soon follow each other go from one port: to open one for each, and to lead it through the
-//! firewall as a new connection, would cost more than all the rest. Who forges an answer has as much to guess as with a
-//! port for each: that port, the id, and the question (RFC 5452, section 9). So that he can't find the port out first, it
-//! is another one before he could have tried a part of them.
+//! UDP queries sent in quick succession share a source port, because a new socket and conntrack
+//! entry per query would dominate the cost. To forge a response, an attacker must still guess the
+//! port, the ID and the question (RFC 5452, section 9). Ports are rotated faster than they can be
+//! found by scanning.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -24,29 +24,29 @@ use tokio::time::timeout;
 use super::locked;
 use super::recv_batch::Arrivals;
 
-/// A port takes new questions for so long.
+/// How long a source port is used for new queries.
 const FRESH: Duration = Duration::from_millis(250);
-/// Questions that wait for their answers at one port: the kernel has room for these.
+/// Maximum in-flight queries per socket, chosen to fit in the socket buffer.
 const MOST: usize = 64;
-/// Ports that wait for the next question. All others are closed with their last answer, so that there are never more
-/// than questions under way beside these.
+/// Maximum number of sockets kept open for reuse. Other sockets close after their last response, so
+/// their number is bounded by the in-flight queries.
 const KEPT: usize = 16;
 
 #[derive(Default)]
 pub(super) struct Resolvers {
-    /// Who takes the next question to each.
+    /// The current socket for each resolver.
     ports: Mutex<HashMap<SocketAddr, Weak<Port>>>,
     arrivals: Arc<Mutex<Arrivals>>,
 }
 
-/// A socket that asks one resolver.
+/// A UDP socket connected to one resolver.
 struct Port {
     socket: UdpSocket,
     state: Mutex<State>,
 }
 
 struct State {
-    /// It takes no new questions from then on.
+    /// Time after which the socket is not used for new queries.
     until: Instant,
     waiting: HashMap<u16, Waiting>,
 }
@@ -57,8 +57,8 @@ struct Waiting {
 }
 
 impl Resolvers {
-    /// The response to a question, which is a query without its id; none when nobody is there. One that is silent is
-    /// waited for.
+    /// Sends `question`, a query without its ID, and waits for the response without a timeout.
+    /// Returns `None` if the resolver is unreachable.
     pub(super) async fn ask(
         &self,
         server: SocketAddr,
@@ -94,7 +94,7 @@ impl Resolvers {
 }
 
 impl Port {
-    /// Which one it is the kernel chooses as it connects, and nobody foresees.
+    /// Connects a socket to `server` from a random port chosen by the kernel.
     fn open(server: SocketAddr, until: Instant) -> io::Result<Self> {
         let family = if server.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
@@ -110,7 +110,7 @@ impl Port {
         now < state.until && state.waiting.len() < MOST
     }
 
-    /// Sends a question, whose answer comes later.
+    /// Sends a query and returns a receiver for the response.
     fn ask(&self, question: &[u8]) -> Option<oneshot::Receiver<Vec<u8>>> {
         let mut state = locked(&self.state);
         let mut id = unforeseen_id();
@@ -118,7 +118,7 @@ impl Port {
             id = unforeseen_id();
         }
         let query = [&id.to_be_bytes(), question].concat();
-        // At once: so few have room, and nothing is to be waited for but the answer.
+        // No need to wait for writability: this few queries fit in the send buffer.
         if send(&self.socket, &query, SendFlags::DONTWAIT).is_err() {
             state.end();
             return None;
@@ -128,15 +128,15 @@ impl Port {
         Some(comes)
     }
 
-    /// Hands answers to those who wait for them, for as long as there is somebody or may be.
+    /// Dispatches responses until the socket has expired and no query is pending.
     async fn listen(self: Arc<Self>, arrivals: Arc<Mutex<Arrivals>>) {
         loop {
-            // That there is no such port at the resolver's is an error, and nothing to be read.
+            // ICMP port unreachable is signaled as an error, not as readability.
             let come = self.socket.ready(Interest::READABLE | Interest::ERROR);
             let has_more = match timeout(FRESH, come).await {
                 Ok(Ok(come)) if come.is_readable() => self.take_answers(&arrivals),
                 Ok(_) => Err(io::ErrorKind::ConnectionRefused.into()),
-                // Whoever has given up says nothing.
+                // Wake up periodically to notice canceled queries.
                 Err(_) => Ok(false),
             };
             match has_more {
@@ -150,7 +150,7 @@ impl Port {
         }
     }
 
-    /// Whether there may be more.
+    /// Receives and dispatches one batch of responses. Returns whether more may be pending.
     fn take_answers(&self, arrivals: &Mutex<Arrivals>) -> io::Result<bool> {
         let mut arrivals = locked(arrivals);
         let has_more = arrivals.receive(&self.socket)?;
@@ -167,12 +167,12 @@ impl State {
         if let Entry::Occupied(waiting) = self.waiting.entry(id)
             && answers(&waiting.get().query, response)
         {
-            // Whoever has asked may have given up.
+            // The caller may have timed out.
             let _ = waiting.remove().answer.send(response.to_vec());
         }
     }
 
-    /// The resolver is not there. Those who wait may ask another.
+    /// Retires the socket and fails all pending queries, so that callers can try another resolver.
     fn end(&mut self) {
         self.until = Instant::now();
         self.waiting.clear();
@@ -199,14 +199,14 @@ async fn ask_by_tcp(server: SocketAddr, question: &[u8]) -> Option<Vec<u8>> {
     answers(&query, &response).then_some(response)
 }
 
-/// Nobody who sends packets in a resolver's name knows it (RFC 5452, section 4.3).
+/// Returns a query ID that a spoofing attacker cannot predict (RFC 5452, section 4.3).
 fn unforeseen_id() -> u16 {
     let [a, b, ..] = RandomState::new().build_hasher().finish().to_ne_bytes();
     u16::from_ne_bytes([a, b])
 }
 
-/// Whether it answers the query: its id and its question come back (RFC 5452, section 9.1). Some
-/// resolvers change the case of names.
+/// Returns whether the response has the query's ID and question (RFC 5452, section 9.1). Ignores
+/// case, which some resolvers change.
 fn answers(query: &[u8], response: &[u8]) -> bool {
     let read = |packet| {
         let mut decoder = BinDecoder::new(packet);
@@ -240,16 +240,16 @@ mod tests {
         (resolver, address)
     }
 
-    /// What comes to a resolver next, and from where.
+    /// Returns the next query that the resolver receives, and its source address.
     async fn asked(resolver: &UdpSocket) -> (Vec<u8>, SocketAddr) {
         let mut buffer = [0; 512];
         let received = timeout(Duration::from_secs(20), resolver.recv_from(&mut buffer)).await;
-        let (length, client) = received.expect("it is not asked").unwrap();
+        let (length, client) = received.expect("the resolver should receive a query").unwrap();
         (buffer[..length].to_vec(), client)
     }
 
     #[test]
-    fn only_an_answer_to_the_question_is_taken() {
+    fn accepts_only_matching_response() {
         let query = message(7, MessageType::Query, "www.example.");
         for (id, kind, name, expected) in [
             (7, MessageType::Response, "www.example.", true),
@@ -262,13 +262,13 @@ mod tests {
             assert_eq!(answers(&query, &message(id, kind, name)), expected, "{id} {kind:?} {name}");
         }
         assert!(!answers(&query, &[]) && !answers(&[], &[]));
-        // So that none is foreseen: of so many, hardly any two are the same.
+        // Random IDs should rarely collide.
         let ids: std::collections::BTreeSet<_> = (0..100).map(|_| unforeseen_id()).collect();
         assert!(ids.len() > 90, "{ids:?}");
     }
 
     #[tokio::test]
-    async fn an_answer_to_something_else_is_passed_over() {
+    async fn ignores_response_to_other_question() {
         let (resolver, address) = resolver().await;
         let resolvers = Resolvers::default();
         let www = question("www.example.");
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn questions_of_a_moment_share_a_port_and_later_ones_have_another() {
+    async fn shares_and_rotates_source_ports() {
         let (resolver, address) = resolver().await;
         let resolvers = Resolvers::default();
         let names: Vec<Vec<u8>> =
@@ -299,7 +299,7 @@ mod tests {
                 for _ in &names {
                     queries.push(asked(&resolver).await);
                 }
-                // The last first: each has its own.
+                // Respond in reverse order to check that responses are matched to their queries.
                 for (query, client) in queries.iter_mut().rev() {
                     query[2] |= RESPONSE;
                     resolver.send_to(query, *client).await.unwrap();
@@ -312,7 +312,7 @@ mod tests {
                 assert_eq!(response.unwrap()[HEADER..], name[HEADER - 2..]);
             }
             assert!(asking[..MOST].iter().all(|port| *port == asking[0]), "{asking:?}");
-            assert_ne!(asking[MOST], asking[0], "there is no room for more");
+            assert_ne!(asking[MOST], asking[0], "the first socket is full");
             ports.extend([asking[0], asking[MOST]]);
             tokio::time::sleep(FRESH).await;
         }
@@ -320,30 +320,30 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_is_not_there_is_not_waited_for() {
+    async fn unreachable_resolver_fails_immediately() {
         let (resolver, address) = resolver().await;
         drop(resolver);
         let resolvers = Resolvers::default();
         let patience = Duration::from_secs(20);
         let names = ["a.example.", "b.example."].map(question);
         let ask = |name: usize| resolvers.ask(address, &names[name], true);
-        assert_eq!(timeout(patience, ask(0)).await.expect("it waits"), None);
+        assert_eq!(timeout(patience, ask(0)).await.expect("the query should fail immediately"), None);
         let both = async { tokio::join!(ask(0), ask(1)) };
-        assert_eq!(timeout(patience, both).await.expect("they wait"), (None, None));
+        assert_eq!(timeout(patience, both).await.expect("both queries should fail immediately"), (None, None));
     }
 
     #[tokio::test]
-    async fn ports_are_closed_when_nobody_asks() {
+    async fn closes_idle_sockets() {
         let (_silent, address) = resolver().await;
         let resolvers = Resolvers::default();
         let www = question("www.example.");
         let asked = resolvers.ask(address, &www, true);
-        assert!(timeout(Duration::from_millis(10), asked).await.is_err(), "it is silent");
+        assert!(timeout(Duration::from_millis(10), asked).await.is_err(), "the query should time out");
         let is_open = || locked(&resolvers.ports)[&address].strong_count() > 0;
         assert!(is_open());
         let begin = Instant::now();
         while is_open() {
-            assert!(begin.elapsed() < Duration::from_secs(20), "it stays open");
+            assert!(begin.elapsed() < Duration::from_secs(20), "the socket was not closed");
             tokio::time::sleep(FRESH / 5).await;
         }
     }

@@ -1,6 +1,8 @@
-//! Responses by UDP. Those for one client that follow each other go as one packet, which the kernel takes apart where
-//! it arrives (`UDP_SEGMENT` of udp(7), Linux 4.18): they have one way through routes and the firewall, and wake the
-//! client once. A C library asks for both families at once, and programs with many questions have many under way.
+//! Batched sending of UDP responses.
+//!
+//! Consecutive responses to one client are sent as a single GSO packet (`UDP_SEGMENT` in udp(7),
+//! Linux 4.18), so they traverse routing and the firewall once and wake the client once. This is
+//! common: libc queries A and AAAA together, and busy clients have many queries in flight.
 
 use std::io::IoSlice;
 use std::net::SocketAddr;
@@ -13,7 +15,7 @@ use tokio::net::UdpSocket;
 
 use super::locked;
 
-/// Responses that somebody else is asked for first. Those that are there at the same time go together.
+/// Sender for responses to forwarded queries. Batches responses that become ready at the same time.
 pub(super) struct LateReplies {
     pub(super) socket: UdpSocket,
     ready: Mutex<Vec<(SocketAddr, Vec<u8>)>>,
@@ -24,7 +26,7 @@ impl LateReplies {
         Self { socket, ready: Mutex::default() }
     }
 
-    /// Returns when it is sent, or somebody else is about to send it.
+    /// Queues a response. Returns once it has been sent or another task is about to send it.
     pub(super) async fn send(&self, client: SocketAddr, response: Vec<u8>) {
         let is_first = {
             let mut ready = locked(&self.ready);
@@ -34,7 +36,7 @@ impl LateReplies {
         if !is_first {
             return;
         }
-        // What has come by now adds its own.
+        // Let other ready tasks add their responses to the batch.
         tokio::task::yield_now().await;
         let ready = std::mem::take(&mut *locked(&self.ready));
         let mut replies = Replies::new(&self.socket);
@@ -43,13 +45,13 @@ impl LateReplies {
     }
 }
 
-/// Those that are to go next.
+/// A batch of responses to one client.
 pub(super) struct Replies<'a> {
     socket: &'a UdpSocket,
     client: SocketAddr,
-    /// One behind the other.
+    /// Concatenated responses.
     bytes: Vec<u8>,
-    /// Of each. Only the last may be shorter.
+    /// Size of each response in bytes. Only the last may be shorter.
     size: usize,
 }
 
@@ -70,7 +72,7 @@ impl<'a> Replies<'a> {
         self.bytes.extend(response);
     }
 
-    /// A client that went away, or has no room, asks again if it is still interested.
+    /// Sends the batch. Errors are ignored because DNS clients retry.
     pub(super) fn send(&mut self) {
         if self.bytes.len() <= self.size || !self.send_as_one() {
             for response in self.bytes.chunks(self.size.max(1)) {
@@ -80,7 +82,8 @@ impl<'a> Replies<'a> {
         self.bytes.clear();
     }
 
-    /// Not where the kernel or the way to the client is not made for it.
+    /// Sends the batch as one GSO packet. Returns `false` on failure, for example if the kernel or
+    /// the route does not support it.
     fn send_as_one(&self) -> bool {
         let Ok(size) = u16::try_from(self.size) else { return false };
         let (parts, to) = ([IoSlice::new(&self.bytes)], SockaddrStorage::from(self.client));
@@ -97,7 +100,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn none_that_is_late_is_left_out() {
+    async fn sends_all_deferred_responses() {
         let client = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         client.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
         let to = client.local_addr().unwrap();
@@ -113,14 +116,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_client_has_its_responses_in_their_order() {
+    async fn preserves_order_per_client() {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let clients = [(); 2].map(|()| {
             let client = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
             client.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
             client
         });
-        // Whose, and how long: equal ones, a shorter one, a longer one, and the other's in between.
+        // (client, length): equal, shorter and longer responses, interleaved with another client's.
         let sent = [(0, 60), (0, 60), (0, 44), (0, 44), (0, 70), (1, 70), (1, 30), (0, 30)];
         let mut replies = Replies::new(&socket);
         for (number, (client, length)) in (0..).zip(sent) {

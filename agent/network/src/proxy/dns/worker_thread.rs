@@ -1,5 +1,5 @@
-//! A thread of its own for what containers ask. However much that is, connections go before it, and all
-//! questions together have one CPU at the most.
+//! Low-priority worker thread for DNS. Proxied connections take precedence under any query load,
+//! and DNS uses at most one CPU.
 
 use std::io;
 use std::thread;
@@ -8,10 +8,11 @@ use rustix::process::nice;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-/// Of two threads that want the CPU at once, the one that is nicer by this has a quarter of it (sched(7)).
+/// Increment of the thread's nice value. Gives it a quarter of a CPU when it competes with one
+/// normal thread (sched(7)).
 const NICER: i32 = 5;
 
-/// The thread; it ends with this.
+/// Handle to the DNS thread. Dropping it stops the thread.
 pub(super) struct Apart {
     pub(super) handle: Handle,
     _ends: oneshot::Sender<()>,
@@ -24,9 +25,9 @@ impl Apart {
         let (ends, ended) = oneshot::channel();
         let serve = move || {
             if let Err(error) = nice(NICER) {
-                tracing::warn!(%error, "DNS is as important as all else");
+                tracing::warn!(%error, "cannot lower the priority of the DNS thread");
             }
-            // Nothing is ever sent: it ends as the other side goes.
+            // Nothing is ever sent. This returns when the sender is dropped.
             let _ = runtime.block_on(ended);
         };
         thread::Builder::new().name("dns".to_owned()).spawn(serve)?;

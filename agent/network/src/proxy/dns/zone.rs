@@ -1,4 +1,4 @@
-//! The names that each network has, computed from the desired state.
+//! Per-network DNS records, computed from the desired state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -8,44 +8,46 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::desired::{Desired, Network, NetworkId, Service};
 
-/// Names in lower case and without a final dot.
+/// Addresses by name. Names are lowercase and have no trailing dot.
 type Names = BTreeMap<String, BTreeSet<Ipv4Addr>>;
 
-/// All names of the node's networks.
+/// DNS records for all of the node's networks.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Zones {
     by_network: BTreeMap<NetworkId, Names>,
-    /// What the services of a stack call each other. On a network that several stacks share these go before
-    /// what others are called, also while nothing answers to them: who asks for its own database is never to
-    /// end at another's.
+    /// Short service names by stack. On a shared network they take precedence over other stacks'
+    /// names, even if they have no addresses, so that a container never reaches another stack's
+    /// database by mistake.
     by_stack: BTreeMap<String, BTreeMap<NetworkId, Names>>,
     reverse: BTreeMap<NetworkId, BTreeMap<Ipv4Addr, String>>,
     clients: BTreeMap<IpAddr, Client>,
-    /// Those that have IPv6 addresses.
+    /// Networks that have an IPv6 subnet.
     dual: BTreeMap<NetworkId, Network>,
-    /// The subnets of those with a way out.
+    /// Subnets of the networks with external connectivity.
     open: Vec<IpNet>,
 }
 
-/// A container that asks.
+/// Name resolution settings of one container.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Client {
     container: String,
-    /// What its stack has had while it ran, and has no more. It may not know that, and is not to end at another's.
+    /// Names removed from the container's stack while it was running. It may still use them, so
+    /// they must not resolve to another stack.
     former: BTreeSet<String>,
     networks: BTreeSet<NetworkId>,
     stack: Option<String>,
-    /// Whom to ask for the rest of the world.
+    /// Upstream resolvers for external names.
     resolvers: Vec<IpAddr>,
-    /// What it calls others by, with their names.
+    /// Link aliases, mapped to their target names.
     links: BTreeMap<String, String>,
-    /// One of its networks has a way out: on others nothing is asked of the world, which would be one.
+    /// Whether any of the container's networks has external connectivity. If not, queries are not
+    /// forwarded externally, which prevents DNS tunneling.
     has_way_out: bool,
 }
 
-/// A name's addresses.
+/// The addresses that a name resolves to.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Found {
     pub(super) four: BTreeSet<Ipv4Addr>,
@@ -76,7 +78,7 @@ impl Zones {
                 join(names, &short);
                 for endpoint in &service.endpoints {
                     let Some(address) = endpoint.addresses.get(&network) else { continue };
-                    // As their containers are called on their own nodes.
+                    // Use the names that the task's container has on its own node.
                     let short = endpoint.task.get(..12).unwrap_or(&endpoint.task);
                     let full = format!("{}.{}.{}", service.name, endpoint.slot, endpoint.task);
                     for name in [&endpoint.task, short, &full.to_lowercase()] {
@@ -130,7 +132,7 @@ impl Zones {
                 let names = zones.by_network.entry(network.clone()).or_default();
                 let own = container.names.iter().chain([&container.id]);
                 for name in own.chain(&attachment.aliases).map(|name| name.to_lowercase()) {
-                    // A task whose host name is its service's is no other answer beside the service.
+                    // A hostname equal to a service name must not add to that service's records.
                     if !services.contains(&(network, name.clone())) {
                         names.entry(name).or_default().insert(attachment.address);
                     }
@@ -143,7 +145,8 @@ impl Zones {
         zones
     }
 
-    /// Takes the place of those before, and keeps the names that containers' stacks have lost since.
+    /// Carries over each container's removed names from `before`, and adds the names that its stack
+    /// has lost since.
     pub(super) fn follow(&mut self, before: &Self) {
         let mut lost = BTreeMap::new();
         for (address, client) in &mut self.clients {
@@ -167,21 +170,23 @@ impl Zones {
         self.client(client).into_iter().flat_map(|client| &client.networks)
     }
 
-    /// Whether the client may ask for names of the rest of the world.
+    /// Returns whether the client may resolve external names.
     pub(super) fn has_way_out(&self, client: IpAddr) -> bool {
         match self.client(client) {
             Some(client) => client.has_way_out,
-            // It comes or goes, and its network may have gone before its last questions.
+            // The container is starting or stopping. Its last queries may arrive after its network
+            // was removed.
             None => self.open.iter().any(|subnet| subnet.contains(&client.to_canonical())),
         }
     }
 
-    /// Whom the client wants to be asked for the rest of the world; none: the host's resolvers.
+    /// Returns the client's configured upstream resolvers. Empty means the host's resolvers.
     pub(super) fn resolvers(&self, client: IpAddr) -> &[IpAddr] {
         self.client(client).map(|client| client.resolvers.as_slice()).unwrap_or_default()
     }
 
-    /// The addresses of a name as a client sees it; none for a name that its networks don't have.
+    /// Resolves `name` for a client. Returns `None` if the name does not exist on the client's
+    /// networks.
     pub(super) fn lookup(&self, client: IpAddr, name: &str) -> Option<Found> {
         let client = self.client(client)?;
         let name = client.links.get(name).map_or(name, String::as_str);
@@ -193,14 +198,15 @@ impl Zones {
             if client.stack.is_none() && !is_lost {
                 return Some(found);
             }
-            // A host name or a single container where no other stack is goes first too.
+            // Also prefer hostnames and standalone containers on networks not shared with another
+            // stack.
             let own = client.networks.iter().filter(|network| !self.is_shared(network, client));
             let others = if is_lost { Found::default() } else { found };
             Some(self.lookup_in(&self.by_network, own, name).unwrap_or(others))
         })
     }
 
-    /// Whether another stack than the client's is on the network.
+    /// Returns whether a stack other than the client's uses the network.
     fn is_shared(&self, network: &NetworkId, client: &Client) -> bool {
         let mut others =
             self.by_stack.iter().filter(|(stack, _)| Some(*stack) != client.stack.as_ref());
@@ -226,7 +232,7 @@ impl Zones {
         found
     }
 
-    /// The name of an address as a client sees it.
+    /// Returns the name of `address` on the client's networks, for reverse lookups.
     pub(super) fn name_of(&self, client: IpAddr, address: IpAddr) -> Option<&str> {
         let mut names = self.networks_of(client).filter_map(|network| {
             let address = match address {
@@ -239,7 +245,7 @@ impl Zones {
     }
 }
 
-/// A stack's names that it has no more, each with its network.
+/// Returns the (network, name) pairs that are in `before` but not in `now`.
 fn without<'a>(
     before: Option<&'a BTreeMap<NetworkId, Names>>,
     now: Option<&BTreeMap<NetworkId, Names>>,
@@ -252,7 +258,7 @@ fn without<'a>(
     all.filter(|(network, name)| !has(*network, *name)).collect()
 }
 
-/// What a service is called on a network by those of its stack.
+/// Returns the records for a service's short name, aliases and tasks on one network.
 fn short_names(
     service: &Service,
     network: &NetworkId,
@@ -267,7 +273,7 @@ fn short_names(
     names
 }
 
-/// `tasks.NAME` for all tasks of a service, `NAME.SLOT` for each.
+/// Returns the records `tasks.NAME` for all tasks of a service and `NAME.SLOT` for each task.
 fn task_names(name: &str, addresses: &[(u64, Ipv4Addr)]) -> Names {
     let name = name.to_lowercase();
     let mut names = Names::new();
@@ -285,11 +291,12 @@ fn join(names: &mut Names, further: &Names) {
     }
 }
 
-/// What the cluster's services are called on each of their networks.
+/// Returns all service names and aliases, each with its network.
 fn service_names(desired: &Desired) -> BTreeSet<(&NetworkId, String)> {
     let mut all = BTreeSet::new();
     for service in &desired.services {
-        // Those that single containers have for their ports are not attached as services are.
+        // This skips the pseudo-services that publish standalone containers' ports, which have no
+        // VIPs or aliases.
         for network in service.vips.keys().chain(service.aliases.keys()) {
             let aliases = service.aliases.get(network).into_iter().flatten();
             for name in [&service.name, &service.short_name].into_iter().chain(aliases) {
@@ -300,7 +307,8 @@ fn service_names(desired: &Desired) -> BTreeSet<(&NetworkId, String)> {
     all
 }
 
-/// Slots and addresses on each network of the service, those without a task included.
+/// Returns the slots and addresses of a service's tasks by network, including networks without
+/// tasks.
 fn endpoints_by_network(service: &Service) -> BTreeMap<NetworkId, Vec<(u64, Ipv4Addr)>> {
     let mut found: BTreeMap<NetworkId, Vec<(u64, Ipv4Addr)>> = BTreeMap::new();
     for network in service.vips.keys().chain(service.aliases.keys()) {

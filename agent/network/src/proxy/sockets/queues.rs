@@ -1,11 +1,12 @@
-//! Where questions by UDP wait at a gateway's address: each sender's in one of several sockets
-//! (docs/decisions/0026). Nobody else's socket ever gets among them.
+//! Spreads a gateway's UDP DNS queries over several sockets by source address
+//! (docs/decisions/0026), and keeps foreign sockets out of the group.
 //!
-//! With `SO_REUSEPORT` the kernel lets others of the same user join, who may then choose what comes to them
-//! (socket(7)), and a container's root is the host's. So they belong to a number that nobody has. A container on the
-//! host's network sees it in the list of sockets, and may take any number unless it lacks `SETUID`: hence the bars.
-//! The kernel compares a newcomer with the first that it finds, of IPv4 the newest and of IPv6 the oldest. Both are
-//! there only to refuse.
+//! `SO_REUSEPORT` lets any socket of the same user join the group and steer its traffic
+//! (socket(7)), and a container's root is the host's root. The sockets are therefore owned by an
+//! unallocated UID. A container on the host network with `SETUID` can still discover and assume
+//! that UID, so the group also has two guard sockets with `SO_REUSEPORT` cleared. The kernel checks
+//! a new bind against the newest socket for IPv4 and the oldest for IPv6, and the guards make that
+//! check fail.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -19,60 +20,65 @@ use rustix::net::sockopt::{set_socket_recv_buffer_size_force, set_socket_reusepo
 use super::{Place, Socket};
 use crate::proxy::{privileges, reuseport};
 
-/// Room for questions that come at once, in bytes; the usual has it for some two hundred.
+/// Receive buffer size in bytes. The default holds only about 200 queries.
 const QUESTIONS: usize = 1 << 20;
-/// Who asks without end is in the way of few. A prime, so that addresses which were given one after the other, or every
-/// second one, are in different ones.
+/// Number of queues, so that a flooding client affects few others. A prime spreads consecutive and
+/// evenly spaced addresses well.
 const QUEUES: u8 = 17;
-/// With the bars, which are the first and the last.
+/// Total number of sockets, including the first and last, which are guards.
 pub(super) const COUNT: u8 = QUEUES + 2;
-/// A port from which nothing is sent (RFC 863).
+/// The discard port, which never sends (RFC 863).
 const DISCARD: u16 = 9;
 
-/// All of an address.
+/// Opens the socket group for an address.
 ///
 /// # Errors
-/// Somebody else has a socket there, whatever that lets in.
+///
+/// Returns an error if any other socket is bound there, even one that allows reuse.
 pub(super) fn open(place: Place) -> io::Result<Vec<Socket>> {
     let owner = privileges::unknown_user();
     let listen = |joins: bool| {
         place.listen(|socket| {
             place.prepare_for_names(socket)?;
-            // A host that is a container itself may have no right to it, and has the usual room then;
+            // If the host is itself a container, this may not be permitted and the default size
+            // applies.
             let _ = set_socket_recv_buffer_size_force(socket, QUESTIONS);
-            // nor may it have such numbers.
+            // The UID may likewise be unmapped.
             let _ = fchown(socket, Some(owner), None);
             set_socket_reuseport(socket, joins)
         })
     };
     let first = listen(false)?;
-    // Before there are others: the kernel would give its number among them to the last.
+    // Connect before others join, or the kernel would give this socket's group index to the last
+    // one.
     let first_is_aside = set_aside(&first, place);
     set_socket_reuseport(&first, true)?;
     let queues = (0..QUEUES).map(|_| listen(true)).collect::<io::Result<Vec<Socket>>>()?;
     let last = listen(true)?;
-    // A kernel that can't spreads each sender's over all of them.
+    // Without steering support, each client's queries are spread over all queues.
     let _ = reuseport::by_sender(&first, place.address, QUEUES);
     let last_is_aside = set_aside(&last, place);
     for (bar, is_aside) in [(&first, first_is_aside), (&last, last_is_aside)] {
         match is_aside {
             Ok(()) => set_socket_reuseport(bar, false)?,
-            // It would have all questions.
+            // An unconnected guard would receive all queries.
             Err(error) => {
-                tracing::warn!(%place, %error, "containers on the host's network may answer names there");
+                tracing::warn!(%place, %error, "cannot protect the DNS sockets; containers on the host network could \
+                     intercept queries");
             }
         }
     }
     Ok([first].into_iter().chain(queues).chain([last]).collect())
 }
 
-/// No question comes to it from now on: it has a peer, who asks none.
+/// Connects a socket to the discard port so that it receives no queries.
 fn set_aside(socket: &Socket, place: Place) -> rustix::io::Result<()> {
     let host: IpAddr = match place.address {
         SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
         SocketAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
     };
-    // The host may not have the gateway's address yet, and would refuse to send from there (ip(7)).
+    // The gateway address may not be assigned yet, and connecting from it would fail without
+    // `IP_TRANSPARENT` (ip(7)).
     let _ = setsockopt(socket, IpTransparent, &true);
     let connected = connect(socket, &SocketAddr::new(host, DISCARD));
     let _ = setsockopt(socket, IpTransparent, &false);
@@ -91,13 +97,13 @@ mod tests {
     use super::*;
     use crate::model::desired::Protocol;
 
-    /// At an address that only this test uses.
+    /// Returns a free port on an address that only the calling test uses.
     fn gateway(last: u8) -> Place {
         let free = UdpSocket::bind(SocketAddr::from(([127, 9, 8, last], 0))).unwrap();
         Place::at(Protocol::Udp, free.local_addr().unwrap())
     }
 
-    /// As a container does that may be whoever it likes.
+    /// Tries to join the group as a container that can assume any UID would.
     fn intrude(place: Place, user: u32, shares_address: bool) -> io::Result<Socket> {
         place.listen(|socket| {
             let _ = fchown(socket, Some(Uid::from_raw(user)), None);
@@ -107,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn questions_wait_by_who_asks() {
+    fn steers_queries_by_source_address() {
         let place = gateway(1);
         let all = open(place).unwrap();
         assert_eq!(all.len(), usize::from(COUNT));
@@ -127,11 +133,11 @@ mod tests {
     }
 
     #[test]
-    fn nobody_gets_among_them_whoever_he_is() {
+    fn rejects_foreign_sockets_of_any_user() {
         let six = Place::at(Protocol::Udp, (Ipv6Addr::LOCALHOST, gateway(2).address.port()));
         for place in [gateway(3), six] {
             let all = match open(place) {
-                // The host has IPv4 alone.
+                // The host has no IPv6.
                 Err(_) if place == six => continue,
                 all => all.unwrap(),
             };
@@ -145,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_there_before_is_not_joined() {
+    fn does_not_join_existing_socket() {
         let place = gateway(4);
         let squatter = intrude(place, 0, true).unwrap();
         assert_eq!(open(place).unwrap_err().kind(), io::ErrorKind::AddrInUse);

@@ -1,4 +1,4 @@
-//! Each test has a client and a server of its own on loopback, and what is tested between them.
+//! Tests that forward between a client and a server on loopback.
 
 use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd;
@@ -22,13 +22,13 @@ async fn connected() -> (TcpStream, TcpStream) {
 struct Carried(JoinHandle<io::Result<()>>);
 
 impl Carried {
-    /// What it has ended with.
+    /// Waits for the forwarder to finish and returns its result.
     async fn end(self) -> io::Result<()> {
-        timeout(DEADLINE, self.0).await.expect("it does not end").unwrap()
+        timeout(DEADLINE, self.0).await.expect("forwarding timed out").unwrap()
     }
 }
 
-/// With `turned`, the two sides the other way round.
+/// Returns a client, a server and the forwarder between them. `turned` swaps the two sockets.
 async fn between(turned: bool) -> (TcpStream, TcpStream, Carried) {
     patiently_between(turned, HALF_CLOSED).await
 }
@@ -45,17 +45,17 @@ async fn patiently_between(turned: bool, patience: Duration) -> (TcpStream, TcpS
 
 async fn read(from: &mut TcpStream, length: usize) -> Vec<u8> {
     let mut bytes = vec![0; length];
-    timeout(DEADLINE, from.read_exact(&mut bytes)).await.expect("nothing comes").unwrap();
+    timeout(DEADLINE, from.read_exact(&mut bytes)).await.expect("timed out waiting for data").unwrap();
     bytes
 }
 
 async fn read_to_end(from: &mut TcpStream) -> Vec<u8> {
     let mut bytes = Vec::new();
-    timeout(DEADLINE, from.read_to_end(&mut bytes)).await.expect("no end comes").unwrap();
+    timeout(DEADLINE, from.read_to_end(&mut bytes)).await.expect("timed out waiting for EOF").unwrap();
     bytes
 }
 
-/// Bytes of which no part is like another: xorshift64.
+/// Generates pseudorandom bytes with xorshift64.
 fn noise(seed: u64, length: usize) -> Vec<u8> {
     let mut state = seed;
     let words = std::iter::repeat_with(move || {
@@ -67,7 +67,7 @@ fn noise(seed: u64, length: usize) -> Vec<u8> {
     words.flatten().take(length).collect()
 }
 
-/// Sends all of it, and an end, while it receives.
+/// Sends `bytes` and EOF while reading to EOF.
 async fn exchange(mut stream: TcpStream, bytes: &[u8]) -> Vec<u8> {
     let (mut from, mut to) = stream.split();
     let mut received = Vec::new();
@@ -81,18 +81,18 @@ async fn exchange(mut stream: TcpStream, bytes: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_bytes_come_through_both_ways_at_once() {
+async fn forwards_both_directions_concurrently() {
     let (client, server, carried) = between(false).await;
     let (there, back) = (noise(1, 8 << 20), noise(2, 8 << 20));
     let both = async { tokio::join!(exchange(client, &there), exchange(server, &back)) };
-    let (at_client, at_server) = timeout(DEADLINE, both).await.expect("it does not end");
+    let (at_client, at_server) = timeout(DEADLINE, both).await.expect("forwarding timed out");
     assert!(at_server == there, "{} bytes", at_server.len());
     assert!(at_client == back, "{} bytes", at_client.len());
     carried.end().await.unwrap();
 }
 
 #[tokio::test]
-async fn a_side_that_has_ended_what_it_sends_still_receives() {
+async fn half_closed_side_still_receives() {
     for turned in [false, true] {
         let (mut first, mut second, carried) = between(turned).await;
         first.write_all(b"question").await.unwrap();
@@ -109,7 +109,7 @@ async fn a_side_that_has_ended_what_it_sends_still_receives() {
 }
 
 #[tokio::test]
-async fn a_side_that_breaks_off_ends_both() {
+async fn reset_closes_both_sides() {
     for turned in [false, true] {
         let (mut first, mut second, carried) = between(turned).await;
         first.write_all(b"a").await.unwrap();
@@ -117,20 +117,20 @@ async fn a_side_that_breaks_off_ends_both() {
         first.set_zero_linger().unwrap();
         drop(first);
         assert!(carried.end().await.is_err());
-        let ended = timeout(DEADLINE, second.read(&mut [0])).await.expect("it is kept waiting");
+        let ended = timeout(DEADLINE, second.read(&mut [0])).await.expect("the other side should be closed");
         assert!(matches!(ended, Ok(0) | Err(_)), "{ended:?}");
     }
 }
 
-/// Otherwise who opens connections and ends them on one side alone could have all that there are.
+/// Otherwise a client could exhaust the quota with half-closed connections.
 #[tokio::test]
-async fn what_is_left_of_a_connection_ends_when_nothing_comes_any_more() {
+async fn idle_half_closed_connection_times_out() {
     for turned in [false, true] {
         let patience = Duration::from_millis(400);
         let (mut first, mut second, carried) = patiently_between(turned, patience).await;
         first.shutdown().await.unwrap();
         assert_eq!(read_to_end(&mut second).await, b"");
-        // As long as something does, it goes on.
+        // Traffic keeps the connection open.
         for _ in 0..10 {
             second.write_all(b"a").await.unwrap();
             assert_eq!(read(&mut first, 1).await, b"a");
@@ -141,7 +141,7 @@ async fn what_is_left_of_a_connection_ends_when_nothing_comes_any_more() {
 }
 
 #[tokio::test]
-async fn each_small_write_goes_on_at_once() {
+async fn forwards_small_writes_immediately() {
     let (mut client, mut server, carried) = between(false).await;
     client.set_nodelay(true).unwrap();
     server.set_nodelay(true).unwrap();
@@ -151,7 +151,7 @@ async fn each_small_write_goes_on_at_once() {
         server.write_all(&[byte, byte]).await.unwrap();
         assert_eq!(read(&mut client, 2).await, [byte, byte]);
     }
-    // More of them than a pipe has places for.
+    // More writes than a pipe has buffers.
     let many = noise(3, 5000);
     for byte in &many {
         client.write_all(std::slice::from_ref(byte)).await.unwrap();
@@ -162,14 +162,14 @@ async fn each_small_write_goes_on_at_once() {
 }
 
 #[tokio::test]
-async fn what_is_not_read_stays_with_the_sender_and_comes_later() {
+async fn applies_backpressure_without_losing_data() {
     let (mut client, mut server, carried) = between(false).await;
     let block = noise(4, 65_536);
     let mut sent = 0;
     let pause = Duration::from_millis(500);
     while let Ok(more) = timeout(pause, client.write(&block[sent % block.len()..])).await {
         sent += more.unwrap();
-        assert!(sent < 1 << 30, "nothing holds it back");
+        assert!(sent < 1 << 30, "the sender was never blocked");
     }
     let mut received = 0;
     while received < sent {
@@ -188,7 +188,7 @@ async fn what_is_not_read_stays_with_the_sender_and_comes_later() {
 }
 
 #[tokio::test]
-async fn it_goes_on_after_a_quiet_time() {
+async fn resumes_after_idle_period() {
     let (mut client, mut server, carried) = between(false).await;
     for part in [b"before", b"after."] {
         client.write_all(part).await.unwrap();
@@ -200,12 +200,12 @@ async fn it_goes_on_after_a_quiet_time() {
 }
 
 #[tokio::test]
-async fn urgent_data_holds_nothing_up() {
+async fn urgent_data_does_not_stall_forwarding() {
     let (mut client, mut server, carried) = between(false).await;
     client.write_all(b"ab").await.unwrap();
     assert_eq!(send(client.as_raw_fd(), b"!", MsgFlags::MSG_OOB).unwrap(), 1);
     client.write_all(b"cd").await.unwrap();
-    assert_eq!(read(&mut server, 4).await, b"abcd", "the rest of it");
+    assert_eq!(read(&mut server, 4).await, b"abcd", "the non-urgent data should arrive");
     drop(client);
     assert_eq!(read_to_end(&mut server).await, b"");
     drop(server);
@@ -213,7 +213,7 @@ async fn urgent_data_holds_nothing_up() {
 }
 
 #[tokio::test]
-async fn without_a_pipe_bytes_are_copied() {
+async fn copies_without_pipe() {
     let (mut client, inner) = connected().await;
     let (mut outer, mut server) = connected().await;
     let (_, mut to) = outer.split();
@@ -224,7 +224,7 @@ async fn without_a_pipe_bytes_are_copied() {
     assert_eq!(
         copy(&inner, &mut to, &News::default()).await.unwrap(),
         Source::Quiet,
-        "there is nothing"
+        "no data is pending"
     );
     client.shutdown().await.unwrap();
     inner.readable().await.unwrap();
@@ -232,7 +232,7 @@ async fn without_a_pipe_bytes_are_copied() {
 }
 
 #[tokio::test]
-async fn an_answer_is_passed_on_when_its_server_can_be_sent_nothing_more() {
+async fn delivers_response_after_write_to_server_fails() {
     let (mut client, mut inner) = connected().await;
     let (mut outer, server) = connected().await;
     outer.shutdown().await.unwrap();
@@ -246,7 +246,7 @@ async fn an_answer_is_passed_on_when_its_server_can_be_sent_nothing_more() {
 }
 
 #[tokio::test]
-async fn a_client_that_keeps_sending_gets_the_end_of_a_last_answer() {
+async fn delivers_full_response_while_client_keeps_sending() {
     let (mut client, mut inner) = connected().await;
     let (mut outer, server) = connected().await;
     outer.shutdown().await.unwrap();

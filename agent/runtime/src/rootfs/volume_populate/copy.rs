@@ -1,7 +1,7 @@
-//! Copies a folder as it is: contents, owners, modes, times, links, devices and extended attributes.
+//! Copies a directory tree, preserving owners, modes, times, links, devices and xattrs.
 //!
-//! Others may change the copy while it is made: everything is opened beneath it, and nothing that was there is
-//! written to.
+//! The destination may be modified concurrently, so all paths are opened beneath it and existing
+//! files are never written to.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -19,17 +19,21 @@ use shoal_files::free_space::Room;
 use shoal_files::fsync::sync;
 use shoal_files::{Entry, Folder, Links, Walk, device, kind, mode, split, times};
 
-/// Set-user-id and set-group-id (inode(7)).
+/// The setuid and setgid bits (inode(7)).
 const RAISING: u32 = 0o6000;
-/// Bytes that are copied between two looks at the disk.
+/// Bytes copied between free space checks.
 const PIECE: usize = 4 << 20;
-/// So many files and folders are synced one by one. For more the whole disk is, with all that others have given it to do.
+/// Maximum number of files to fsync individually. Larger copies use syncfs, which also waits for
+/// unrelated writes.
 const FEW: usize = 64;
 const CAPABILITY: &[u8] = b"security.capability";
 
-/// What others make there meanwhile stays theirs. Returns when the disk has it all: how many names it has met, without those in folders.
-/// `is_private`: where to. Elsewhere nothing comes along that gives rights to whoever finds it.
-/// `room` watches the disk, where that is the agent's: an image can have the same files copied to a thousand volumes.
+/// Copies `from` into `to` durably and returns the number of top-level entries. Files that already
+/// exist are kept.
+///
+/// Unless `is_private` is set, setuid and setgid bits, capabilities and devices are dropped. `room`
+/// guards the agent's disk, because an image can have the same files copied into a thousand
+/// volumes.
 pub(super) fn copy(
     from: &Folder,
     to: &Folder,
@@ -46,22 +50,23 @@ pub(super) fn copy(
     Ok(names)
 }
 
-/// A folder that is being filled: it becomes like its source at the end, as its times change with that.
+/// A directory that is being copied. Its metadata is set last, because adding entries changes its
+/// times.
 struct Begun {
     path: PathBuf,
     source: Stat,
-    /// Of what was made: somebody may put another folder there.
+    /// The inode of the created directory, to detect a swap.
     inode: u64,
 }
 
 struct Copier<'a> {
     to: &'a Folder,
     links: Links,
-    /// The folder that was used last.
+    /// The most recently used directory.
     open: (PathBuf, Rc<Folder>),
     is_private: bool,
     room: Option<&'a mut Room>,
-    /// Files and folders, up to one more than [`FEW`].
+    /// The created files and directories to sync, at most [`FEW`] + 1.
     made: Vec<OwnedFd>,
 }
 
@@ -104,7 +109,7 @@ impl Copier<'_> {
         Ok(names)
     }
 
-    /// What a copy of it may be.
+    /// Clears the setuid and setgid bits unless the destination is private.
     fn allowed(&self, mut found: Stat) -> Stat {
         if !self.is_private {
             found.st_mode &= !RAISING;
@@ -120,7 +125,8 @@ impl Copier<'_> {
         }
     }
 
-    /// Extended attributes take room too: a megabyte for each file, on some file systems.
+    /// Copies metadata and charges the xattrs against free space. They can take 1 MiB per file on
+    /// some filesystems.
     fn dress(&mut self, source: impl AsFd, made: impl AsFd, found: &Stat) -> io::Result<()> {
         if self.made.len() <= FEW {
             self.made.push(made.as_fd().try_clone_to_owned()?);
@@ -141,7 +147,7 @@ impl Copier<'_> {
     fn file(&mut self, entry: &Entry, target: &Folder) -> io::Result<()> {
         let Entry { folder, name, path, found } = entry;
         let is_left_out = match kind(found) {
-            // Nobody listens on a copy.
+            // A copied socket would have no listener.
             FileType::Socket => true,
             FileType::CharacterDevice | FileType::BlockDevice => !self.is_private,
             _ => false,
@@ -161,9 +167,9 @@ impl Copier<'_> {
         match kind(found) {
             FileType::RegularFile => {
                 let Some(mut source) = folder.file(name)? else { return Ok(()) };
-                // It is there when it is whole.
+                // Use an unnamed file so that it appears only when complete.
                 let (mut made, is_named) = match target.unnamed() {
-                    // Not all file systems have files without a name.
+                    // Not every filesystem supports O_TMPFILE.
                     Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
                         (target.create(name)?, true)
                     }
@@ -181,8 +187,8 @@ impl Copier<'_> {
     }
 }
 
-/// Holes stay holes: a small image can have a file of many terabytes.
-/// `take` is told of bytes before they are written.
+/// Copies file contents, preserving holes, because a small image can contain a multi-terabyte
+/// sparse file. `take` is called with the size of each chunk before it is written.
 fn copy_content(
     source: &mut File,
     made: &mut File,
@@ -198,14 +204,14 @@ fn copy_content(
         }
         Ok(())
     };
-    // In blocks of 512 bytes (stat(2)).
+    // `st_blocks` is in 512-byte units (stat(2)).
     if found.st_blocks as u64 * 512 >= size {
         return pass(source, made, size);
     }
     let mut at = 0;
     loop {
         let start = match seek(&*source, SeekFrom::Data(at)) {
-            // Nothing but a hole follows.
+            // The rest of the file is a hole.
             Err(Errno::NXIO) => return made.set_len(size),
             start => start?,
         };
@@ -220,7 +226,7 @@ fn owner(found: &Stat) -> (Uid, Gid) {
     (Uid::from_raw(found.st_uid), Gid::from_raw(found.st_gid))
 }
 
-/// Returns the bytes of its extended attributes.
+/// Copies the owner, mode, xattrs and times. Returns the size of the xattrs in bytes.
 pub(super) fn become_like(
     source: impl AsFd,
     made: impl AsFd,
@@ -229,24 +235,25 @@ pub(super) fn become_like(
 ) -> io::Result<u64> {
     let (uid, gid) = owner(found);
     fchown(&made, Some(uid), Some(gid))?;
-    // After the owner, whose change takes the set-uid bit and capabilities away.
+    // Set these after the owner, because chown clears the setuid bit and capabilities.
     fchmod(&made, mode(found))?;
     let bytes = copy_attributes(source, &made, keeps_capabilities)?;
     futimens(made, &times(found))?;
     Ok(bytes)
 }
 
-/// Extended attributes, with file capabilities where they are kept. What the target's file system does not have is left
-/// out.
+/// Copies xattrs, including privileged xattrs only if `keeps_capabilities` is set. Xattrs that the
+/// destination does not support are skipped.
 fn copy_attributes(from: impl AsFd, to: impl AsFd, keeps_capabilities: bool) -> io::Result<u64> {
     let length = match flistxattr_query(&from) {
         Ok(0) | Err(Errno::OPNOTSUPP) => return Ok(0),
         length => length?,
     };
-    // The kernel's bound of a value (limits.h).
+    // 64 KiB is the kernel's maximum xattr value size (limits.h).
     let (mut names, mut value) = (vec![0u8; length], vec![0u8; 64 << 10]);
     let length = flistxattr(&from, &mut names[..])?;
-    // File systems and servers believe those that only the host's root can set (xattr(7)).
+    // Filesystems and file servers trust `trusted.*` xattrs because only root can set them
+    // (xattr(7)).
     let is_privileged = |name: &[u8]| name == CAPABILITY || name.starts_with(b"trusted.");
     let is_kept = |name: &&[u8]| !name.is_empty() && (keeps_capabilities || !is_privileged(name));
     let mut bytes = 0;
@@ -272,7 +279,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_is_like_its_source() {
+    fn copy_preserves_contents_and_metadata() {
         let dir = tempfile::tempdir().unwrap();
         let (from, to) = (dir.path().join("from"), dir.path().join("to"));
         fs::create_dir_all(from.join("sub")).unwrap();
@@ -301,9 +308,9 @@ mod tests {
         assert_eq!(&text, b"late");
     }
 
-    /// As root also by a capability and by devices.
+    /// When run as root, also covers file capabilities and devices.
     #[test]
-    fn what_others_come_to_gives_them_no_rights() {
+    fn non_private_copy_drops_privileges() {
         let dir = tempfile::tempdir().unwrap();
         let (from, to) = (dir.path().join("from"), dir.path().join("to"));
         fs::create_dir_all(from.join("sub")).unwrap();
@@ -311,7 +318,8 @@ mod tests {
         let program = from.join("sub/program");
         fs::write(&program, "").unwrap();
         if rustix::process::geteuid().is_root() {
-            // DAC_OVERRIDE, in effect at once (capabilities(7), "File capability extended attribute versioning").
+            // CAP_DAC_OVERRIDE with the effective bit (capabilities(7), "File capability extended
+            // attribute versioning").
             let value = [0x0200_0001_u32, 1 << 1, 0, 0, 0].map(u32::to_le_bytes).concat();
             setxattr(&program, CAPABILITY, &value, XattrFlags::empty()).unwrap();
             let null = rustix::fs::makedev(1, 3);
@@ -333,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn folders_that_are_swapped_for_links_lead_nowhere() {
+    fn dir_swapped_for_symlink_is_not_followed() {
         let dir = tempfile::tempdir().unwrap();
         let (from, outside) = (dir.path().join("from"), dir.path().join("outside"));
         fs::create_dir_all(from.join("sub")).unwrap();
@@ -346,7 +354,7 @@ mod tests {
         for round in 0..20 {
             let to = dir.path().join(format!("to-{round}"));
             fs::create_dir(&to).unwrap();
-            // Who shares the volume.
+            // Simulate an attacker that shares the volume.
             let swap = || {
                 let (sub, own) = (to.join("sub"), to.join("own"));
                 while fs::rename(&sub, &own).is_err() {}
@@ -361,6 +369,6 @@ mod tests {
             assert_eq!(fs::read_dir(&outside).unwrap().count(), 0, "files landed outside");
             assert_eq!(fs::metadata(&outside).unwrap().mode() & 0o7777, 0o711);
         }
-        assert!(swaps > 0, "no swap came in time");
+        assert!(swaps > 0, "no swap happened during a copy");
     }
 }

@@ -1,9 +1,9 @@
-//! What a volume is to get is copied to a folder in the volume first: from there it can be moved to its place at once,
-//! whatever file system that is.
+//! The staging directory for populating a volume. It is inside the volume so that its files can be
+//! renamed into place on any filesystem.
 //!
-//! Whoever may write to the volume can rename that folder, and put another in its place. So no name in a volume says
-//! anything: the agent knows the folder by its inode, which it notes where nobody else comes to, and it is root's
-//! alone for as long as it is there.
+//! Any process that can write to the volume can rename or replace the directory, so its name is not
+//! trusted. The agent identifies it by an inode recorded outside the volume, and only root can
+//! access it.
 
 use std::ffi::{CStr, OsStr};
 use std::fs;
@@ -25,25 +25,25 @@ use shoal_files::{Folder, times};
 use super::copy::become_like;
 use super::{Remove, is_empty};
 
-/// What is known of the folder, beside the volume's files.
+/// The state file in the volume's metadata directory.
 const NOTE: &str = "filling.json";
-/// In it, what is copied.
+/// The subdirectory of the staging directory that holds the copied files.
 const FILES: &str = "files";
-/// How often each name is met at the most while all are moved: a folder that changes while it is read may not show
-/// all at once, and names that are taken stay.
+/// Maximum number of visits per entry while moving. Several passes are needed because readdir can
+/// miss entries in a changing directory, and entries whose names are taken stay behind.
 const MEETINGS: usize = 4;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Note {
-    /// What it is called in the volume.
+    /// The staging directory's name in the volume.
     name: String,
-    /// None before it is there.
+    /// The staging directory's inode, or `None` until it has been created.
     inode: Option<u64>,
-    /// Once all is copied: how many names are to be moved.
+    /// The number of entries to move, set once the copy is complete.
     whole: Option<usize>,
 }
 
-/// Such a folder.
+/// An open staging directory.
 #[derive(Debug)]
 pub(super) struct Staging<'a> {
     notes: &'a Path,
@@ -52,13 +52,14 @@ pub(super) struct Staging<'a> {
     note: Note,
 }
 
-/// Whether something was begun with a volume, by what is beside its files.
+/// Returns whether a state file records an unfinished population of the volume.
 pub(super) fn is_begun(notes: &Path) -> bool {
     notes.join(NOTE).exists()
 }
 
 impl<'a> Staging<'a> {
-    /// What was begun with a volume and has not come to its end. None as well when others have taken it away.
+    /// Opens the staging directory of an unfinished population. Returns `None` if there is none or
+    /// it was removed or replaced.
     pub(super) fn find(notes: &'a Path, volume: &'a Folder) -> io::Result<Option<Self>> {
         let note: Note = match fs::read(notes.join(NOTE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -82,15 +83,16 @@ impl<'a> Staging<'a> {
             return Ok(Some(Self { notes, volume, folder, note }));
         }
         if is_own {
-            // It was just being made, or taken away. What has something in it is somebody else's.
+            // Its creation or removal was interrupted. If it is not empty, it is not the agent's
+            // and rmdir leaves it alone.
             let _ = unlinkat(volume, note.name.as_str(), AtFlags::REMOVEDIR);
         }
         forget(notes).map(|()| None)
     }
 
-    /// A new one.
+    /// Creates a staging directory in `volume`.
     pub(super) fn make(notes: &'a Path, volume: &'a Folder) -> io::Result<Self> {
-        // Nobody can be there first.
+        // Use a random name so that an attacker cannot create it first.
         let name = format!(".shoal-{:016x}", RandomState::new().build_hasher().finish());
         let mut note = Note { name, inode: None, whole: None };
         note.write(notes)?;
@@ -106,7 +108,7 @@ impl<'a> Staging<'a> {
         match made {
             Ok(folder) => Ok(Self { notes, volume, folder, note }),
             Err(error) => {
-                // The first error tells more.
+                // Report the original error rather than a cleanup error.
                 let _ = unlinkat(volume, note.name.as_str(), AtFlags::REMOVEDIR);
                 let _ = forget(notes);
                 Err(error)
@@ -114,7 +116,7 @@ impl<'a> Staging<'a> {
         }
     }
 
-    /// Where the copies go.
+    /// Opens the directory that receives the copied files.
     pub(super) fn files(&self) -> io::Result<Folder> {
         self.folder.plain(Path::new(FILES))
     }
@@ -123,14 +125,14 @@ impl<'a> Staging<'a> {
         self.note.whole.is_some()
     }
 
-    /// All is copied: so many names, without those that are in folders. From now on it comes to its place, whatever
-    /// happens.
+    /// Durably marks the copy as complete with `names` top-level entries. After this, the move is
+    /// finished even after a crash.
     pub(super) fn mark_whole(&mut self, names: usize) -> io::Result<()> {
         self.note.whole = Some(names);
         self.note.write(self.notes)
     }
 
-    /// Moves what was copied to its place. What others have made there meanwhile stays theirs.
+    /// Moves the copied files into the volume without replacing existing files.
     pub(super) fn finish(self, remove: Remove) -> io::Result<()> {
         let (from, volume) = (self.files()?, self.volume);
         let found = from.stat()?;
@@ -145,36 +147,37 @@ impl<'a> Staging<'a> {
                     continue;
                 }
                 left = left.checked_sub(1).ok_or_else(|| {
-                    io::Error::other("another container puts files back as fast as they are moved")
+                    io::Error::other("another container is moving files back as fast as they are moved into \
+                         place")
                 })?;
                 has_moved |= move_new(&from, volume, name)?;
             }
         }
-        // What is not for it was left out when it was copied.
+        // Privileged metadata was already filtered during the copy.
         become_like(&from, volume, &found, true)?;
         self.remove(remove)?;
-        // It has changed with that.
+        // Removing the staging directory changed the volume's mtime.
         Ok(futimens(volume, &times(&found))?)
     }
 
-    /// Takes it away with all that is in it.
+    /// Removes the staging directory and its contents.
     pub(super) fn remove(self, remove: Remove) -> io::Result<()> {
-        // By what is open: its name may be another's by now.
+        // Go through the descriptor, because the name may now refer to another directory.
         let files = format!("/proc/self/fd/{}/{FILES}", self.folder.as_fd().as_raw_fd());
         match remove(Path::new(&files)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        // Whatever has something in it is not the agent's.
+        // If the name refers to a non-empty directory, it is not the agent's.
         let _ = unlinkat(self.volume, self.note.name.as_str(), AtFlags::REMOVEDIR);
-        // The note may be on another disk.
+        // Sync before removing the state file, which may be on another disk.
         sync(self.volume)?;
         forget(self.notes)
     }
 }
 
 impl Note {
-    /// On the disk before what it tells of.
+    /// Writes the state file durably. Call this before the change that it describes.
     fn write(&self, notes: &Path) -> io::Result<()> {
         let new = notes.join(format!("{NOTE}.new"));
         fs::write(&new, serde_json::to_vec(self)?)?;
@@ -188,8 +191,8 @@ fn forget(notes: &Path) -> io::Result<()> {
     fs::remove_file(notes.join(NOTE))
 }
 
-/// Makes a new folder root's alone. Somebody may have put another in its place before it was open: that is as good
-/// when nothing is in it, and left as it is otherwise.
+/// Restricts a new directory to root. It may have been swapped before it was opened: an empty
+/// replacement is acceptable, and any other causes an error.
 fn take(folder: &Folder) -> io::Result<()> {
     let check = || match is_empty(folder)? {
         true => Ok(()),
@@ -202,10 +205,10 @@ fn take(folder: &Folder) -> io::Result<()> {
     check()
 }
 
-/// False: the name is taken.
+/// Moves `name` without replacing an existing file. Returns false if the name is taken.
 fn move_new(from: &Folder, to: &Folder, name: &CStr) -> io::Result<bool> {
     let moved = match renameat_with(from, name, to, name, RenameFlags::NOREPLACE) {
-        // NFS can't say so.
+        // NFS does not support RENAME_NOREPLACE.
         Err(Errno::INVAL) => match statat(to, name, AtFlags::SYMLINK_NOFOLLOW) {
             Ok(_) => Err(Errno::EXIST),
             Err(Errno::NOENT) => renameat(from, name, to, name),

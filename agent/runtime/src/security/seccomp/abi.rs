@@ -1,5 +1,5 @@
-//! The ways in which a program can call the kernel, each with its own numbers. A 64-bit machine
-//! runs 32-bit programs too, and a filter that forgets them is none for them.
+//! System call ABIs and their numbering. A 64-bit host also runs 32-bit binaries, which could
+//! bypass a filter that covers only the native ABI.
 
 use std::str::FromStr as _;
 
@@ -8,15 +8,15 @@ use super::ProfileError;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Abi {
     X86_64,
-    /// 32-bit programs of x86.
+    /// 32-bit x86.
     X86,
-    /// 32-bit pointers on x86-64; numbers carry [`Abi::X32_BIT`].
+    /// x86-64 with 32-bit pointers. System call numbers have [`Abi::X32_BIT`] set.
     X32,
     Aarch64,
     Arm,
 }
 
-/// As the numbers' tables are older than these calls, or call them otherwise.
+/// System calls that the `syscalls` crate lacks or names differently.
 const ALL_NEWER: [(&str, u32); 2] = [("listns", 470), ("rseq_slice_yield", 471)];
 const AARCH64_OWN: [(&str, u32); 1] = [("newfstatat", 79)];
 const ARM_OWN: [(&str, u32); 6] = [
@@ -28,7 +28,8 @@ const ARM_OWN: [(&str, u32); 6] = [
     ("get_tls", ARM_PRIVATE + 6),
 ];
 const ARM_PRIVATE: u32 = 0x000f_0000;
-/// What x32 has anew from here on (arch/x86/entry/syscalls/syscall_64.tbl); the rest is x86-64's.
+/// First x32-specific system call number (arch/x86/entry/syscalls/syscall_64.tbl). Lower numbers
+/// are shared with x86-64.
 const X32_FIRST: u32 = 512;
 const X32_OWN: [&str; 36] = [
     "rt_sigaction",
@@ -69,7 +70,8 @@ const X32_OWN: [&str; 36] = [
     "pwritev2",
 ];
 
-/// Further names of OCI's for machines that are not this one (runtime-spec, `architectures`).
+/// OCI architecture names that are valid but do not apply to supported hosts (runtime-spec,
+/// `architectures`).
 const FOREIGN: [&str; 15] = [
     "MIPS",
     "MIPS64",
@@ -88,7 +90,8 @@ const FOREIGN: [&str; 15] = [
     "LOONGARCH64",
 ];
 
-/// One call of x86 that stands for many: which one is its first argument (socketcall(2), ipc(2)).
+/// An operation of a multiplexed x86 system call, selected by the first argument (socketcall(2),
+/// ipc(2)).
 pub(super) struct Multiplexed {
     pub(super) number: u32,
     pub(super) operation: u64,
@@ -138,7 +141,7 @@ const IPC: (u32, &[(&str, u64)]) = (
 );
 
 impl Abi {
-    /// All that a machine of this one runs.
+    /// Returns all ABIs in the same architecture family.
     pub(super) fn family(self) -> &'static [Self] {
         match self {
             Self::X86_64 | Self::X86 | Self::X32 => &[Self::X86_64, Self::X86, Self::X32],
@@ -151,7 +154,7 @@ impl Abi {
 
     pub(super) const X32_BIT: u32 = 0x4000_0000;
 
-    /// An architecture by OCI's name; none: one of other machines'.
+    /// Parses an OCI architecture name. Returns `None` for a valid but unsupported architecture.
     pub(super) fn by_name(name: &str) -> Result<Option<Self>, ProfileError> {
         match name.strip_prefix("SCMP_ARCH_").unwrap_or_default() {
             "X86_64" => Ok(Some(Self::X86_64)),
@@ -164,7 +167,7 @@ impl Abi {
         }
     }
 
-    /// As a profile's conditions name it.
+    /// Returns the architecture name used in profile conditions.
     pub(super) fn short_name(self) -> &'static str {
         match self {
             Self::X86_64 => "amd64",
@@ -182,7 +185,7 @@ impl Abi {
         }
     }
 
-    /// What the kernel calls it in `seccomp_data.arch` (linux/audit.h).
+    /// Returns the `seccomp_data.arch` value of this ABI (linux/audit.h).
     pub(super) fn audit(self) -> u32 {
         match self {
             Self::X86_64 | Self::X32 => 0xc000_003e,
@@ -192,17 +195,18 @@ impl Abi {
         }
     }
 
-    /// Arguments have 64 bits.
+    /// Returns whether system call arguments are 64 bits wide.
     pub(super) fn is_wide(self) -> bool {
         matches!(self, Self::X86_64 | Self::Aarch64)
     }
 
-    /// The first of its numbers.
+    /// Returns the lowest system call number of this ABI.
     pub(super) fn first(self) -> u32 {
         if self == Self::X32 { Self::X32_BIT } else { 0 }
     }
 
-    /// Where its numbers go on in the kernel's order; beyond them lie a few of its own.
+    /// Returns whether `number` is in the sequentially assigned range, rather than the ABI-specific
+    /// range above it.
     pub(super) fn is_in_order(self, number: u32) -> bool {
         match self {
             Self::X32 => number < Self::X32_BIT + X32_FIRST,
@@ -211,7 +215,7 @@ impl Abi {
         }
     }
 
-    /// The number of a system call; none: it is not there.
+    /// Returns the number of a system call, or `None` if this ABI does not have it.
     pub(super) fn number(self, name: &str) -> Option<u32> {
         let of = |list: &[(&str, u32)]| {
             list.iter().find(|(known, _)| *known == name).map(|&(_, number)| number)
@@ -238,7 +242,7 @@ impl Abi {
         own.or(table.ok().map(i32::cast_unsigned)).or_else(|| of(&ALL_NEWER))
     }
 
-    /// The other way to the same call.
+    /// Returns the socketcall(2) or ipc(2) operation equivalent to system call `name`, if any.
     pub(super) fn multiplexed(self, name: &str) -> Option<Multiplexed> {
         let mut ways = [SOCKETCALL, IPC].into_iter().filter(|_| self == Self::X86);
         ways.find_map(|(number, operations)| {

@@ -1,9 +1,9 @@
-//! Which arguments of system calls the kernel cuts to 32 bits. A filter sees all 64 of the
-//! register, so one that compared them all would take `socket(1 << 32 | AF_VSOCK, …)` for another
-//! family than the kernel does (CVE-2019-10063 was of this kind).
+//! Lists the syscall arguments that the kernel truncates to 32 bits. A filter sees the full 64-bit
+//! register, so comparing all of it would let `socket(1 << 32 | AF_VSOCK, …)` bypass a rule (as in
+//! CVE-2019-10063).
 
-/// Calls by which of their arguments are `int` and the like: bit 0 is the first. Of Linux 6.18's
-/// prototypes, as /sys/kernel/tracing/events/syscalls shows them.
+/// Syscalls grouped by a bitmask of their 32-bit arguments, where bit 0 is the first argument.
+/// Taken from Linux 6.18's /sys/kernel/tracing/events/syscalls.
 const NARROW: [(u8, &str); 29] = [
     (
         0b1,
@@ -81,11 +81,11 @@ const NARROW: [(u8, &str); 29] = [
     (0b10_0110, "futex"),
     (0b10_1000, "futex_wait"),
     (0b10_1001, "sendto"),
-    // The kernel takes the flags' lower half alone (kernel/fork.c).
+    // The kernel uses only the low 32 bits of the flags (kernel/fork.c).
     (0b1, "clone"),
 ];
 
-/// Whether the kernel reads 32 bits of that argument.
+/// Returns whether the kernel reads only 32 bits of the given argument of syscall `name`.
 pub(super) fn is_narrow(name: &str, argument: u32) -> bool {
     NARROW.iter().any(|(arguments, names)| {
         arguments & (1 << argument) != 0 && names.split(' ').any(|known| known == name)

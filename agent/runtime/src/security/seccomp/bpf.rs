@@ -1,6 +1,5 @@
-//! The instructions of classic BPF that filters are made of (linux/bpf_common.h). The kernel
-//! answers calls that are always allowed without running the filter if it finds no others on their
-//! way (`seccomp_is_const_allow`).
+//! Classic BPF instructions used in seccomp filters (linux/bpf_common.h). Using only these lets the
+//! kernel skip the filter for system calls that are always allowed (`seccomp_is_const_allow`).
 
 use crate::sys::Filter;
 

@@ -1,15 +1,12 @@
-//! From a profile to a classic BPF program over `struct seccomp_data` (seccomp(2)): for each
-//! architecture a binary search for the range of numbers that a call lies in, with one answer or a
-//! list of checks.
+//! Compiles a profile to a classic BPF program over `struct seccomp_data` (seccomp(2)). For each
+//! architecture, a binary search on the system call number selects a verdict or a list of argument
+//! checks.
 //!
-//! Where a profile leaves open what it means, it means what it does with runc and libseccomp:
-//! - a rule without conditions outweighs those with, wherever it stands; else the first that holds
-//!   decides;
-//! - a rule that says the default says nothing;
-//! - several conditions on the same argument are alternatives;
-//! - calls beyond the last one that the profile names are newer than it, and answered with ENOSYS,
-//!   so that
-//!   programs fall back on what there was before.
+//! Ambiguous profiles are interpreted as in runc and libseccomp:
+//! - An unconditional rule overrides conditional rules. Otherwise the first match wins.
+//! - A rule with the default action is ignored.
+//! - Multiple conditions on the same argument are alternatives.
+//! - Calls above the highest number in the profile return ENOSYS, so callers can fall back.
 
 use std::collections::BTreeMap;
 
@@ -22,13 +19,13 @@ use crate::sys::Filter;
 
 pub(super) const OFFSET_NR: u32 = 0;
 pub(super) const OFFSET_ARCH: u32 = 4;
-/// SECCOMP_RET_KILL_THREAD: programs of an architecture that the profile doesn't name.
+/// SECCOMP_RET_KILL_THREAD, the verdict for architectures that the profile does not list.
 const KILL: u32 = 0;
 const ENOSYS: u16 = 38;
 /// BPF_MAXINSNS
 const MAX_LENGTH: usize = 4096;
 
-/// What a call is answered: rules in the profile's order, each ending in its own answer.
+/// Compiled rules for each system call number, in profile order. Each rule ends with its verdict.
 type Calls = BTreeMap<u32, Vec<Vec<Filter>>>;
 
 pub(super) fn compile(profile: &Profile, host: &Host) -> Result<Vec<Filter>, ProfileError> {
@@ -50,7 +47,7 @@ pub(super) fn compile(profile: &Profile, host: &Host) -> Result<Vec<Filter>, Pro
         ranges.entry(host.native.audit()).or_default().push(refused);
     }
     let mut program = vec![op(LOAD, OFFSET_ARCH)];
-    // The machine's own first: its programs are the many.
+    // Check the native architecture first because it is the common case.
     let own = host.native.audit();
     let own = ranges.remove(&own).map(|ranges| (own, ranges));
     for (audit, mut ranges) in own.into_iter().chain(ranges) {
@@ -68,13 +65,13 @@ pub(super) fn compile(profile: &Profile, host: &Host) -> Result<Vec<Filter>, Pro
     }
 }
 
-/// Calls from `first` up to the next range's.
+/// Filter code for the system calls from `first` up to the start of the next range.
 struct Range {
     first: u32,
     code: Vec<Filter>,
 }
 
-/// What each call of an architecture is answered, without a gap.
+/// Compiles the rules into contiguous ranges that cover every system call number of `abi`.
 fn answers(
     abi: Abi,
     rules: &[(&Rule, u32)],
@@ -84,7 +81,7 @@ fn answers(
     let mut last = abi.first();
     for (rule, verdict) in rules {
         for name in rule.names()? {
-            // What this machine's kernel does not have can't be called.
+            // Skip system calls that this ABI does not have.
             let Some(number) = abi.number(name) else { continue };
             if abi.is_in_order(number) {
                 last = last.max(number);
@@ -96,14 +93,15 @@ fn answers(
             let cases = cases(&rule.args, narrow, *verdict)?;
             calls.entry(number).or_default().extend(cases);
             if let Some(way) = abi.multiplexed(name) {
-                // Its arguments lie in memory, where no filter sees them: what is refused under a
-                // condition is refused here, and what is allowed under one is not.
+                // A multiplexed call passes its arguments in memory, which seccomp cannot inspect.
+                // Fail closed: apply conditional deny rules unconditionally and skip conditional
+                // allow rules.
                 let open = matches!(rule.action, Action::Allow | Action::Log | Action::Trace);
                 if rule.args.is_empty() || !open {
                     let operation = Argument {
                         index: 0,
                         op: Operator::MaskedEqual,
-                        // ipc(2) has a version above.
+                        // ipc(2) stores a version in the upper bits.
                         value: 0xffff,
                         value_two: way.operation,
                     };
@@ -115,7 +113,7 @@ fn answers(
     }
     let newer = match default_action {
         Action::Allow | Action::Log | Action::Trace => default,
-        // It names none at all.
+        // The profile lists no system calls.
         _ if last == abi.first() => default,
         _ => errno(ENOSYS),
     };
@@ -143,7 +141,7 @@ fn answers(
     Ok(ranges)
 }
 
-/// A rule for one call, as many times as it has alternatives.
+/// Compiles a rule for one system call into one instruction sequence per alternative.
 fn cases(
     arguments: &[Argument],
     narrow: impl Fn(u32) -> bool,
@@ -166,10 +164,10 @@ fn cases(
                 Condition::Check(check) => code.extend(check),
             }
         }
-        // Each check jumps past the verdict when it does not hold.
+        // A failed check jumps past the verdict.
         let length = code.len();
         for (index, filter) in code.iter_mut().enumerate() {
-            // Six conditions have six instructions each at the most, so it always fits.
+            // At most six conditions of six instructions each, so the distance fits in a u8.
             let distance = (length - index) as u8;
             for target in [&mut filter.jt, &mut filter.jf] {
                 if *target == FAIL {
@@ -190,7 +188,7 @@ fn decide(cases: Vec<Vec<Filter>>, default: u32) -> Vec<Filter> {
     }
 }
 
-/// Halves the ranges until one is left. The number is loaded.
+/// Emits a binary search over `ranges`. The system call number must be in the accumulator.
 fn search(ranges: &[Range]) -> Vec<Filter> {
     if let [range] = ranges {
         return range.code.clone();

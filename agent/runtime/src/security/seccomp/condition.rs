@@ -1,18 +1,19 @@
-//! One comparison of an argument, as classic BPF. Arguments have 64 bits and the machine has 32:
-//! the high half is looked at first, where the kernel reads it at all.
+//! Compiles a system call argument comparison to classic BPF. BPF registers are 32 bits wide, so
+//! 64-bit arguments are compared high half first. The high half is ignored if the kernel ignores
+//! it.
 
 use super::bpf::{AND, JUMP_EQ, JUMP_GE, JUMP_GT, LOAD, jump, op};
 use super::profile::{Argument, Operator};
 use crate::sys::Filter;
 
-/// In a condition, jumps with this target leave for the end of its rule.
+/// Placeholder jump target that is later patched to the end of the rule.
 pub(super) const FAIL: u8 = u8::MAX;
 const ARGUMENTS: u32 = 16;
 
 pub(super) enum Condition {
     Always,
     Never,
-    /// Falls through when it holds, else jumps to [`FAIL`].
+    /// Instructions that fall through on a match and otherwise jump to [`FAIL`].
     Check(Vec<Filter>),
 }
 
@@ -24,7 +25,7 @@ impl Condition {
 }
 
 fn of_32_bits(argument: &Argument, offset: u32) -> Condition {
-    // What is compared with it: as a number without sign, or a negative one that was widened.
+    // The operand is either unsigned or a sign-extended negative number.
     let value = match argument.op {
         Operator::MaskedEqual => argument.value_two,
         _ => argument.value,
@@ -56,7 +57,7 @@ fn of_64_bits(argument: &Argument, low: u32) -> Vec<Filter> {
     let high = low + 4;
     let (value_high, value_low) = split(argument.value);
     let order = |code: u16, low_true: u8, low_false: u8, above: bool| {
-        // Above or below is decided by the high half unless it is equal.
+        // The high halves determine the ordering unless they are equal.
         let (greater, less) = if above { (3, FAIL) } else { (FAIL, 2) };
         vec![
             op(LOAD, high),

@@ -1,5 +1,6 @@
-//! What is refused before the default profile is asked: requests that the kernel grants to the owner of something, where a
-//! container's root is the owner of what is not his.
+//! Seccomp rules evaluated before the default profile. They deny operations that the kernel
+//! authorizes by ownership alone, where a container's root would pass as the owner of host
+//! resources.
 
 use rustix::thread::CapabilitySet;
 
@@ -8,18 +9,22 @@ use super::bpf::{JUMP_EQ, LOAD, RETURN, jump, op};
 use super::compile::{OFFSET_ARCH, OFFSET_NR, errno};
 use crate::sys::Filter;
 
-/// The lower half of the first argument, which is all that the kernel reads of those here.
+/// Offset in `seccomp_data` of the low 32 bits of the first argument. The kernel reads only that
+/// half for these calls.
 const OFFSET_ARGUMENTS: u32 = 16;
-/// That of the second.
+/// Offset of the low 32 bits of the second argument.
 const OFFSET_REQUEST: u32 = OFFSET_ARGUMENTS + 8;
 
-/// `F_SETLEASE` and `F_SETDELEG`: whoever opens the file waits then, for 45 s each time. Older kernels (6.1) grant that on the files of a
-/// container's cgroups, by which it is killed, and on those of the namespaces that it shares with the host.
+/// `F_SETLEASE` and `F_SETDELEG`, which block each `open` of the file for 45 s. Older kernels (6.1)
+/// allow leases on the cgroup files used to kill the container, and on namespace files shared with
+/// the host.
 const LEASES: [u32; 2] = [1024, 1040];
 
-/// What changes network interfaces, of linux/sockios.h. A socket that a server accepts is of its client's network namespace.
-/// Where a user namespace owns that, so does everybody outside who has the number of its maker (user_namespaces(7)), and a
-/// container's root can take any number. For its own interfaces the kernel gives the same answer.
+/// Ioctls that modify network interfaces (linux/sockios.h).
+///
+/// An accepted socket belongs to the client's network namespace. If a user namespace owns that, any
+/// outside process with its creator's UID controls it (user_namespaces(7)), and a container's root
+/// can assume any UID. For the container's own interfaces the kernel would return `EPERM` anyway.
 const INTERFACES: [u32; 20] = [
     0x8914, // SIOCSIFFLAGS
     0x8922, // SIOCSIFMTU
@@ -28,11 +33,11 @@ const INTERFACES: [u32; 20] = [
     0x8931, // SIOCADDMULTI
     0x8932, // SIOCDELMULTI
     0x8937, // SIOCSIFHWBROADCAST
-    0x8940, // SIOCGIFBR, which makes bridges too
+    0x8940, // SIOCGIFBR, which can also create bridges
     0x8941, // SIOCSIFBR
     0x8943, // SIOCSIFTXQLEN
     0x894c, // SIOCGSKNS
-    0x8982, // SIOCGIFVLAN, which makes VLANs too
+    0x8982, // SIOCGIFVLAN, which can also create VLANs
     0x8983, // SIOCSIFVLAN
     0x8990, // SIOCBONDENSLAVE
     0x8991, // SIOCBONDRELEASE
@@ -43,8 +48,9 @@ const INTERFACES: [u32; 20] = [
     0x89b0, // SIOCSHWTSTAMP
 ];
 
-/// What makes, changes and deletes subvolumes, of linux/btrfs.h. A snapshot shows what mounts cover, one that is read-only outlasts
-/// its volume, and by a number any of the host's is deleted, through any file on that disk.
+/// Ioctls that create, modify or delete Btrfs subvolumes (linux/btrfs.h). A snapshot exposes files
+/// hidden by mounts, and a read-only snapshot outlives its volume. Any host subvolume can be
+/// deleted by ID through any file on the filesystem.
 const SUBVOLUMES: [u32; 9] = [
     0x5000_9401, // BTRFS_IOC_SNAP_CREATE
     0x5000_940e, // BTRFS_IOC_SUBVOL_CREATE
@@ -53,40 +59,46 @@ const SUBVOLUMES: [u32; 9] = [
     0x5000_9418, // BTRFS_IOC_SUBVOL_CREATE_V2
     0x4008_941a, // BTRFS_IOC_SUBVOL_SETFLAGS
     0xc0c8_9425, // BTRFS_IOC_SET_RECEIVED_SUBVOL
-    0xc0c0_9425, // the same of 32-bit programs
+    0xc0c0_9425, // BTRFS_IOC_SET_RECEIVED_SUBVOL, 32-bit
     0x5000_943f, // BTRFS_IOC_SNAP_DESTROY_V2
 ];
 
-/// What lets ext4 grow, of linux/ext4.h: with `SYS_RESOURCE` that is the host's, through any file on it, `/etc/hosts` for one.
+/// Ioctls that grow an ext4 filesystem (linux/ext4.h). With `SYS_RESOURCE`, they resize the host's
+/// filesystem through any file on it, such as `/etc/hosts`.
 const GROWTH: [u32; 5] = [
     0x4008_6607, // EXT4_IOC_GROUP_EXTEND
-    0x4004_6607, // the same of 32-bit programs
+    0x4004_6607, // EXT4_IOC_GROUP_EXTEND, 32-bit
     0x4028_6608, // EXT4_IOC_GROUP_ADD
-    0x4024_6608, // the same of 32-bit programs
+    0x4024_6608, // EXT4_IOC_GROUP_ADD, 32-bit
     0x4008_6610, // EXT4_IOC_RESIZE_FS
 ];
 
-/// What locks and unlocks encrypted folders, of linux/fscrypt.h. A key is of the user who has added it, the host's root, and is
-/// removed through any file on that disk.
+/// Ioctls that manage directory encryption (linux/fscrypt.h). A key belongs to the UID that added
+/// it, so a container's root could remove the host root's keys through any file on the filesystem.
 const DISK_KEYS: [u32; 3] = [
     0x800c_6613, // FS_IOC_SET_ENCRYPTION_POLICY
     0xc050_6617, // FS_IOC_ADD_ENCRYPTION_KEY
     0xc040_6618, // FS_IOC_REMOVE_ENCRYPTION_KEY
 ];
 
-/// The level and name of `NETLINK_LISTEN_ALL_NSID`, which is all that `NET_BROADCAST` allows: to hear of the sockets and routes of
-/// each namespace that an interface leads to, the host's for one.
+/// Level and name of the `NETLINK_LISTEN_ALL_NSID` socket option, the only thing that
+/// `NET_BROADCAST` grants. It reveals socket and route events of peer network namespaces, including
+/// the host's.
 const EAVESDROPPING: [u32; 2] = [270, 8];
-/// Its first argument for `socketcall`, whose others no filter sees.
+/// The `socketcall` number of `setsockopt`. A filter cannot inspect its other arguments.
 const SYS_SETSOCKOPT: u32 = 14;
 
-/// Calls that reach beyond the container's namespaces, and are as missing without `SYS_ADMIN`; they are young, and programs do
-/// without. The first takes descriptors of whoever listens at a socket (`SO_PEERPIDFD`); the others take a mount namespace's number.
+/// System calls that reach outside the container's namespaces and return `ENOSYS` without
+/// `SYS_ADMIN`. They are recent, so applications have fallbacks.
+///
+/// `pidfd_getfd` can steal descriptors from a socket peer (`SO_PEERPIDFD`). The others accept a
+/// mount namespace ID.
 const UNBOUNDED: [&str; 3] = ["pidfd_getfd", "listmount", "statmount"];
 
-/// Instructions that refuse, or go on with what follows them, for a container with those capabilities.
+/// Builds the BPF prefix for a container with `capabilities`. It either denies a call or falls
+/// through to the next instruction.
 pub(super) fn guard(abis: &[Abi], capabilities: CapabilitySet) -> Vec<Filter> {
-    // With `SYS_ADMIN` it can make namespaces of its own.
+    // With `SYS_ADMIN`, the container can create its own network namespaces.
     let administers = CapabilitySet::NET_ADMIN | CapabilitySet::SYS_ADMIN;
     let rules: [(&str, &[u32], CapabilitySet); 6] = [
         ("ioctl", &SUBVOLUMES, CapabilitySet::SYS_ADMIN),
@@ -113,7 +125,8 @@ pub(super) fn guard(abis: &[Abi], capabilities: CapabilitySet) -> Vec<Filter> {
     of_all.chain(missing).chain(options).flatten().collect()
 }
 
-/// A call whose arguments, from that one on, are all these values.
+/// Returns instructions that fail `call` with `EPERM` if its arguments from index `first` equal
+/// `values`.
 fn refuse_with(abi: Abi, call: u32, first: u32, values: &[u32]) -> Vec<Filter> {
     let arguments =
         (first..).map(|number| OFFSET_ARGUMENTS + 8 * number).zip(values.iter().copied());
@@ -137,7 +150,7 @@ fn withhold(abi: Abi, call: u32) -> Vec<Filter> {
     ]
 }
 
-/// A call whose second argument is one of the requests.
+/// Returns instructions that fail `call` with `EPERM` if its second argument is in `requests`.
 fn refuse(abi: Abi, call: u32, requests: &[u32]) -> Vec<Filter> {
     let count = requests.len() as u8;
     let mut code = vec![op(LOAD, OFFSET_ARCH), jump(JUMP_EQ, abi.audit(), 0, count + 4)];

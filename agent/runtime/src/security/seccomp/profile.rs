@@ -1,19 +1,19 @@
-//! A profile as Docker and OCI runtimes write it (`docker run --security-opt seccomp=FILE`), and
-//! which of its rules hold for a container.
+//! Parses seccomp profiles in the Docker and OCI format (`docker run --security-opt seccomp=FILE`)
+//! and selects the rules that apply to a container.
 
 use serde::{Deserialize, Deserializer};
 
 use super::ProfileError;
 use super::abi::Abi;
 
-/// What the rules of a profile may depend on.
+/// The facts that a rule's `includes` and `excludes` conditions test.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Host {
-    /// What the programs of this machine are made for.
+    /// The machine's native ABI.
     pub(super) native: Abi,
-    /// Its kernel's first two numbers.
+    /// Kernel version as `(major, minor)`.
     pub(super) kernel: (u32, u32),
-    /// The container's bounding set.
+    /// The container's capability bounding set.
     pub(super) capabilities: u64,
 }
 
@@ -26,7 +26,7 @@ pub(super) struct Profile {
     architectures: Vec<String>,
     #[serde(default, deserialize_with = "or_default")]
     arch_map: Vec<ArchMap>,
-    /// None is not the same as an empty list.
+    /// Filter flags. An absent list differs from an empty list.
     pub(super) flags: Option<Vec<String>>,
     #[serde(default, deserialize_with = "or_default")]
     pub(super) syscalls: Vec<Rule>,
@@ -43,7 +43,7 @@ struct ArchMap {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Rule {
-    /// As profiles from before 2017 have it.
+    /// Single syscall name, used by profiles from before 2017.
     #[serde(default)]
     name: String,
     #[serde(default, deserialize_with = "or_default")]
@@ -117,7 +117,7 @@ pub(super) enum Operator {
     MaskedEqual,
 }
 
-/// Profiles that programs have written say `null` for what is empty.
+/// Deserializes `null` as the default value, since generated profiles use it for empty fields.
 fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
     deserializer: D,
 ) -> Result<T, D::Error> {
@@ -125,7 +125,7 @@ fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
 }
 
 impl Profile {
-    /// Whose system calls it is about: the machine's own, and others' that it names.
+    /// Returns the ABIs to filter: the native ABI and any compatible ABIs that the profile lists.
     pub(super) fn abis(&self, native: Abi) -> Result<Vec<Abi>, ProfileError> {
         if !self.architectures.is_empty() && !self.arch_map.is_empty() {
             return Err(ProfileError::BothArchitectures);
@@ -138,7 +138,7 @@ impl Profile {
         }
         let mut abis = vec![native];
         for name in named {
-            // Those of other machines' say nothing here.
+            // Skip ABIs that this machine cannot run.
             let abi = Abi::by_name(name)?.filter(|abi| abi.runs_on(native));
             abis.extend(abi.filter(|abi| !abis.contains(abi)));
         }
@@ -155,7 +155,7 @@ impl Rule {
         }
     }
 
-    /// Whether the rule is for this machine and a container with those capabilities.
+    /// Returns whether the rule applies to the host's architecture, kernel and capabilities.
     pub(super) fn applies(&self, host: &Host) -> Result<bool, ProfileError> {
         let has = |name: &String| {
             crate::security::capability::bit(name)
@@ -173,7 +173,7 @@ impl Rule {
     }
 }
 
-/// `4.8`
+/// Parses a kernel version such as `4.8`. An empty string yields `None`.
 fn kernel(text: &str) -> Result<Option<(u32, u32)>, ProfileError> {
     if text.is_empty() {
         return Ok(None);

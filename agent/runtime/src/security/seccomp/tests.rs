@@ -1,5 +1,5 @@
-//! Each compiled program is run as the kernel would, call by call and on each architecture, and
-//! compared with what the profile says when it is simply read.
+//! Runs compiled filters in a BPF interpreter for each syscall and architecture, and compares the
+//! results with a direct evaluation of the profile.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ fn run(program: &Program, abi: Abi, number: u32, args: [u64; 6]) -> u32 {
     data[0..4].copy_from_slice(&number.to_ne_bytes());
     data[4..8].copy_from_slice(&abi.audit().to_ne_bytes());
     for (index, arg) in args.iter().enumerate() {
-        // Of 32-bit programs the kernel passes on 32 bits.
+        // The kernel truncates the arguments of 32-bit ABIs.
         let arg = if matches!(abi, Abi::X86 | Abi::Arm) { arg & 0xffff_ffff } else { *arg };
         data[16 + index * 8..24 + index * 8].copy_from_slice(&arg.to_ne_bytes());
     }
@@ -47,7 +47,8 @@ fn errno(number: i32) -> u32 {
     0x0005_0000 | number as u32
 }
 
-/// What a profile says of one call, rule by rule, by its arguments as the kernel reads them.
+/// Returns a reference evaluator that computes the profile's verdict for syscall `name` from its
+/// arguments.
 fn meaning<'a>(
     profile: &'a Value,
     host: &Host,
@@ -103,7 +104,7 @@ fn meaning<'a>(
     }
 }
 
-/// Every name that any architecture has for a call.
+/// Returns the syscall names of all supported architectures.
 fn all_names() -> BTreeSet<String> {
     let mut names: BTreeSet<String> =
         ["newfstatat", "cacheflush", "set_tls", "listns"].map(str::to_owned).into_iter().collect();
@@ -153,7 +154,7 @@ const VALUES: [u64; 19] = [
 ];
 
 #[test]
-fn every_call_gets_what_the_default_profile_says() {
+fn compiled_default_profile_matches_reference() {
     let profile: Value = serde_json::from_str(DEFAULT).unwrap();
     let names = all_names();
     for (host, abis) in hosts() {
@@ -166,7 +167,7 @@ fn every_call_gets_what_the_default_profile_says() {
                 let name = calls.get(&number).map_or("", |name| name);
                 let meaning = meaning(&profile, &host, name);
                 for value in VALUES {
-                    // All that the profile compares is read as 32 bits.
+                    // Every argument that the default profile compares is 32 bits wide.
                     let said = meaning(&|_| value & 0xffff_ffff);
                     let newer = number > last && said != ALLOW;
                     let expected = if newer { errno(libc::ENOSYS) } else { said };
@@ -180,9 +181,9 @@ fn every_call_gets_what_the_default_profile_says() {
     }
 }
 
-/// What was wrong once, or is where Docker's users would notice.
+/// Covers past regressions and behavior that Docker users rely on.
 #[test]
-fn the_default_profile_knows_these() {
+fn default_profile_handles_well_known_syscalls() {
     let capabilities = crate::security::capability::set(&[], &[]).unwrap();
     let host = Host { native: Abi::X86_64, kernel: (6, 1), capabilities };
     let program = read(DEFAULT, &host).unwrap().unwrap();
@@ -209,7 +210,7 @@ fn the_default_profile_knows_these() {
 }
 
 #[test]
-fn numbers_are_those_of_the_kernels_headers() {
+fn syscall_numbers_match_kernel_headers() {
     let of = |abi: Abi, name: &str| abi.number(name).unwrap();
     assert_eq!(of(Abi::NATIVE, "openat2"), libc::SYS_openat2 as u32);
     assert_eq!((of(Abi::X86, "getpid"), of(Abi::X86, "chown32")), (20, 212));
@@ -222,7 +223,7 @@ fn numbers_are_those_of_the_kernels_headers() {
 fn arguments_are_compared_as_the_kernel_reads_them() {
     let host = Host { native: Abi::X86_64, kernel: (6, 1), capabilities: 0 };
     let operators = ["EQ", "NE", "LT", "LE", "GT", "GE", "MASKED_EQ"];
-    // The length of munmap has as many bits as an address, a family has 32.
+    // The length of `munmap` is pointer-sized, while a socket family has 32 bits.
     for (name, index, wide) in [("munmap", 1, true), ("socket", 0, false)] {
         for (operator, value) in
             operators.iter().flat_map(|operator| VALUES.map(|value| (operator, value)))
@@ -253,7 +254,7 @@ fn arguments_are_compared_as_the_kernel_reads_them() {
 }
 
 #[test]
-fn profiles_mean_what_they_do_in_docker() {
+fn profile_semantics_match_docker() {
     let host = Host { native: Abi::X86_64, kernel: (6, 1), capabilities: 0 };
     let of = |profile: Value| read(&profile.to_string(), &host).unwrap().unwrap();
     let call = |program: &Program, abi: Abi, name: &str, first| {
@@ -280,12 +281,13 @@ fn profiles_mean_what_they_do_in_docker() {
     assert_eq!(call(&open, Abi::X86_64, "socket", 2), ALLOW);
     assert_eq!(call(&open, Abi::X86_64, "sync", 0), ALLOW);
     assert_eq!(call(&open, Abi::X86_64, "listns", 0), ALLOW);
-    // One without conditions outweighs those with.
+    // An unconditional rule overrides conditional rules.
     assert_eq!(call(&open, Abi::X86_64, "chdir", 1), 0x8000_0000);
-    // socket(2) as 32-bit programs have long called it: which family, the filter can't see.
+    // 32-bit binaries can call socket(2) through `socketcall`, where the filter cannot see the
+    // family.
     assert_eq!(call(&open, Abi::X86, "socketcall", 1), errno(97));
     assert_eq!(call(&open, Abi::X86, "socketcall", 2), ALLOW);
-    // A profile that doesn't name them is none for other architectures' programs.
+    // Syscalls from ABIs that the profile does not list are killed.
     let native = of(json!({ "defaultAction": "SCMP_ACT_ALLOW" }));
     assert_eq!(call(&native, Abi::X86, "read", 0), KILL);
     assert_eq!(call(&native, Abi::X32, "read", 0), KILL);
@@ -304,7 +306,7 @@ fn profiles_mean_what_they_do_in_docker() {
 }
 
 #[test]
-fn what_cannot_be_done_is_said() {
+fn invalid_profiles_give_specific_errors() {
     let host = Host { native: Abi::X86_64, kernel: (6, 1), capabilities: 0 };
     let rule = |rule: Value| json!({ "defaultAction": "SCMP_ACT_ALLOW", "syscalls": [rule] });
     for (profile, words) in [
@@ -339,7 +341,7 @@ fn what_cannot_be_done_is_said() {
 }
 
 #[test]
-fn no_interface_is_changed_by_who_administers_none() {
+fn interface_ioctls_require_admin_capability() {
     const NET_ADMIN: u64 = 1 << 12;
     for (capabilities, answer) in [(0, errno(libc::EPERM)), (NET_ADMIN, ALLOW), (ADMIN, ALLOW)] {
         let program = default_program(capabilities).unwrap().unwrap();
@@ -356,7 +358,7 @@ fn no_interface_is_changed_by_who_administers_none() {
 }
 
 #[test]
-fn no_lease_is_taken_without_the_right_to() {
+fn file_leases_require_cap_lease() {
     const LEASE: u64 = 1 << 28;
     for (capabilities, answer) in [(0, errno(libc::EPERM)), (LEASE, ALLOW)] {
         let program = default_program(capabilities).unwrap().unwrap();
@@ -372,7 +374,7 @@ fn no_lease_is_taken_without_the_right_to() {
 }
 
 #[test]
-fn the_right_to_raise_limits_is_none_to_let_a_file_system_grow() {
+fn cap_sys_resource_cannot_resize_filesystem() {
     const SYS_RESOURCE: u64 = 1 << 24;
     const RESIZE_FS: u64 = 0x4008_6610;
     let program = default_program(SYS_RESOURCE).unwrap().unwrap();
@@ -383,7 +385,7 @@ fn the_right_to_raise_limits_is_none_to_let_a_file_system_grow() {
 }
 
 #[test]
-fn no_container_locks_the_hosts_folders_or_listens_to_its_sockets() {
+fn denies_fscrypt_ioctls_and_listen_all_nsid() {
     const NET_BROADCAST: u64 = 1 << 11;
     let program = default_program(NET_BROADCAST).unwrap().unwrap();
     for abi in Abi::NATIVE.family() {
@@ -400,7 +402,7 @@ fn no_container_locks_the_hosts_folders_or_listens_to_its_sockets() {
 }
 
 #[test]
-fn subvolumes_and_what_reaches_beyond_namespaces_are_for_who_administers() {
+fn subvolume_and_cross_namespace_calls_require_sys_admin() {
     const SYS_PTRACE: u64 = 1 << 19;
     const SYS_ADMIN: u64 = 1 << 21;
     const SNAP_CREATE_V2: u64 = 0x5000_9417;

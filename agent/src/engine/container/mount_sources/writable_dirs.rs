@@ -1,4 +1,5 @@
-//! What a container's mounts add to the node's list (docs/decisions/0034).
+//! Records a container's mounts in the node's list of container-writable directories
+//! (docs/decisions/0034).
 
 use std::path::{Path, PathBuf};
 
@@ -12,13 +13,15 @@ use super::{Sources, other_places, pair, takes_links};
 use crate::engine::container::mounts::{clean, volume};
 
 impl Sources<'_> {
-    /// Adds to the node's list the folders in which it can leave links, as far as they are there, with the links that they have so
-    /// far; and where links have led the sources that were asked for.
+    /// Records the existing directories in which the container can create symlinks, their
+    /// preexisting symlinks, and the approved source paths.
     ///
     /// # Errors
-    /// There is no room for that.
+    ///
+    /// Returns an error if the list cannot be written, for example because the disk is full.
     pub(in crate::engine::container) fn list(&self, container: &str) -> Result<(), String> {
-        // All are judged before its own covers count. One that is refused is so again when it is mounted.
+        // Check all sources before this container's own mounts count as hiding anything. Rejected
+        // sources fail again when they are mounted.
         for mount in self.all {
             let name = volume(&self.node.volumes, container, mount);
             let own = || name.map(|name| self.node.volumes.path(&name));
@@ -30,7 +33,8 @@ impl Sources<'_> {
         }
         let mut written = self.written(container);
         written.sources = self.allowed.take();
-        // What a volume of the agent's has at first is of a backup, and so a container's.
+        // Do not trust preexisting symlinks in the agent's volumes. They come from a backup, and
+        // thus from a container.
         let own = self.node.data_dir.canonicalize().unwrap_or_default();
         let is_new = |folder: &&PathBuf| {
             !folder.starts_with(&own)
@@ -43,10 +47,11 @@ impl Sources<'_> {
             .flat_map(|folder| preexisting_symlinks::of(folder));
         written.prior_links = links.filter_map(|link| pair(&link.path, &link.target)).collect();
         let listed = self.node.written.add(&written);
-        listed.map_err(|error| format!("can't note the folders that it writes to: {error}"))
+        listed.map_err(|error| format!("cannot record the container's writable directories: {error}"))
     }
 
-    /// A volume is guarded as a whole once a part of it is mounted. The links near its top that may be followed until then still name parts.
+    /// Approves the currently acceptable symlinks near a volume's root, so that they remain usable
+    /// as subpaths. Mounting a subpath marks the whole volume as protected.
     fn keep_inner_links(&self, files: &Path) {
         let is_open = |top: &PathBuf| !self.node.written.ask(|list| list.guarded.contains(top));
         let Some(top) = files.canonicalize().ok().filter(is_open) else { return };
@@ -62,7 +67,8 @@ impl Sources<'_> {
         let mut written = Written::default();
         for mount in self.all.iter().filter(|one| takes_links(one)) {
             let Ok(of_host) = self.find(mount) else { continue };
-            // No file names the folder of an anonymous one, and an image may have a thousand.
+            // Skip anonymous volumes: no compose file refers to their paths, and an image may
+            // declare thousands.
             if of_host.is_none() && mount.source.is_empty() {
                 continue;
             }
@@ -70,7 +76,7 @@ impl Sources<'_> {
             let name = volume(volumes, container, mount);
             let is_of_host =
                 || of_host.is_some() || name.as_ref().is_some_and(|name| volumes.is_of_host(name));
-            // It is kept from all that its root may not read.
+            // In a user namespace, anything that the container's root cannot read counts as hidden.
             parts.extend((self.has_own_users && is_of_host()).then(PathBuf::new));
             let below = PathBuf::from(&mount.subpath);
             let real = |folder: &PathBuf| folder.canonicalize().ok();
@@ -81,7 +87,7 @@ impl Sources<'_> {
                 (None, None) => Vec::new(),
             };
             let real = real.into_iter().flat_map(|folder| self.with_inner(folder, &below, mount));
-            // A part of an overlay's upper folder is made by the first write.
+            // A subdirectory of an overlay's upper directory does not exist until the first write.
             let is_folder = |path: &Path| path.is_dir() || !path.exists();
             for folder in real.filter(|folder| is_folder(folder) && !is_hosts_own(folder)) {
                 written.guarded.extend(parts.iter().map(|part| place_in(&folder, part)));
@@ -105,7 +111,8 @@ impl Sources<'_> {
     }
 }
 
-/// Where a mount at a part of a folder lands. A link that leads out of it here may lead to any part in a container.
+/// Resolves where a mount at `part` lands within `folder`. A symlink that escapes on the host could
+/// point anywhere inside it in a container, so that returns the whole directory.
 fn place_in(folder: &Path, part: &Path) -> PathBuf {
     let path = clean(&folder.join(part));
     let place = path.canonicalize().unwrap_or(path);

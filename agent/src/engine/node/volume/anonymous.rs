@@ -1,6 +1,6 @@
-//! Volumes without a name. Each was made for one container, and is called after it and the place that it has there.
-//! The next ones in its slot inherit it under that name, also while the first still runs. It goes with the last container
-//! that has it, unless that has asked for it by its name.
+//! Anonymous volumes. Each is named after the container that it was created for and its mount
+//! target. Later tasks in the slot inherit it under that name, even while the first is still
+//! running. It is removed with its last user, unless that container mounted it by name.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,36 +13,37 @@ use shoal_proto::v1::Mount;
 
 use super::{VolumeError, Volumes};
 
-/// Where the container has it that a volume without a name was made for.
+/// File that records the mount target for which the volume was created.
 pub(super) const TARGET: &str = "target.json";
-/// Beside the volume's files: one for each container that has it, whether that runs or not.
+/// Directory with one marker file per container that uses the volume, running or not.
 const USERS: &str = "users";
-/// In such a file: that container has asked for the volume by its name, and does not take it along.
+/// Marker content: the container mounted the volume by name, so removing it keeps the volume.
 const GUEST: &str = "guest";
-/// In such a file: that container has inherited the volume and hands it on, but does not mount it.
+/// Marker content: the container inherited the volume and passes it on, but does not mount it.
 const ASIDE: &str = "aside";
-/// Beside the volume's files: it goes with no container.
+/// File that prevents the volume from being removed with any container.
 const KEPT: &str = "kept";
-/// Before the name that an heir's own volume would have: a link to the one that it has instead.
+/// Prefix of a symlink from the name that a successor's volume would have to the volume that it
+/// inherited.
 const INHERITED: &str = ".inherited-";
-/// Digits that tell a container's own volumes apart.
+/// Number of hex digits of the target hash in a volume name.
 const PLACE: usize = 16;
 
 impl Volumes {
-    /// The name of a volume that is made for a container at that path: the same at each of its starts.
+    /// Returns the deterministic name of a container's anonymous volume at `target`.
     pub(crate) fn anonymous(container: &str, target: &str) -> String {
         let place = Digest::of(target.as_bytes());
         format!("{container}-{}", &place.hex()[..PLACE])
     }
 
-    /// The container that such a name was made for; none for all other names.
+    /// Returns the container that an anonymous volume was created for, or `None` for other names.
     pub(crate) fn owner(name: &str) -> Option<&str> {
         let (container, place) = name.rsplit_once('-')?;
         let is_place = place.len() == PLACE && place.bytes().all(|byte| byte.is_ascii_hexdigit());
         (is_place && container.parse::<shoal_proto::TaskId>().is_ok()).then_some(container)
     }
 
-    /// The name of a container's own volume at that path, which it may have inherited.
+    /// Returns the name of a container's anonymous volume at `target`, which may be inherited.
     pub(crate) fn own_at(&self, container: &str, target: &str) -> String {
         let name = Self::anonymous(container, target);
         self.inherited(&name).unwrap_or(name)
@@ -53,7 +54,7 @@ impl Volumes {
         name.into_os_string().into_string().ok()
     }
 
-    /// The volumes that were made for each container, or that it has inherited.
+    /// Returns each container's created and inherited anonymous volumes.
     fn by_owner(&self) -> Result<BTreeMap<String, Vec<String>>, VolumeError> {
         let mut all: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for entry in self.entries()? {
@@ -68,10 +69,11 @@ impl Volumes {
         Ok(all)
     }
 
-    /// The same, with those that each has of others'.
+    /// Returns the anonymous volumes that each container uses, including other containers'.
     ///
     /// # Errors
-    /// The folder can't be read.
+    ///
+    /// Returns an error if the volumes directory cannot be read.
     pub(crate) fn by_user(&self) -> Result<BTreeMap<String, Vec<String>>, VolumeError> {
         let mut all = self.by_owner()?;
         for name in self.entries()?.into_iter().filter(|name| is_anonymous(name)) {
@@ -86,7 +88,7 @@ impl Volumes {
         Ok(self.by_owner().map_err(io::Error::other)?.remove(container).unwrap_or_default())
     }
 
-    /// Those of its own that a container mounts, each with its place there.
+    /// Returns the names and targets of the anonymous volumes that a container owns and mounts.
     pub(crate) fn own(&self, container: &str) -> io::Result<Vec<(String, String)>> {
         let is_mounted = |name: &String| self.note(name, container).as_deref() != Some(ASIDE);
         let placed = self.owned_by(container)?.into_iter().filter(is_mounted).map(|name| {
@@ -96,16 +98,18 @@ impl Volumes {
         placed.collect()
     }
 
-    /// Makes a container's own volumes another's too, where that has none at the same places.
+    /// Lets `to` inherit the anonymous volumes of `from`, except at targets where it already has
+    /// one.
     pub(crate) fn hand_over(&self, from: &str, to: &str) -> io::Result<()> {
         let _changing = self.changing();
         for name in self.owned_by(from)? {
             let own = format!("{to}{}", &name[name.len() - PLACE - 1..]);
             if name == own {
-                // A restore has brought back the task that made the volume; its note went when it was forgotten.
+                // A restore brought back the task that created the volume. Its marker was deleted
+                // when it was removed.
                 self.write_user(&name, to, "")?;
             } else if self.inherited(&own).is_none() && !self.folder(&own).exists() {
-                // First, so that no link leads to what may go.
+                // Write the marker first, so that the symlink never points to a removable volume.
                 self.write_user(&name, to, "")?;
                 symlink(&name, self.dir.join(format!("{INHERITED}{own}")))?;
                 sync_entry(&self.folder(&name))?;
@@ -114,7 +118,7 @@ impl Volumes {
         Ok(())
     }
 
-    /// Notes which of its own volumes a container does not mount.
+    /// Marks the anonymous volumes that a container owns but does not mount.
     pub(crate) fn set_aside(&self, container: &str, mounted: &[String]) -> io::Result<()> {
         let _changing = self.changing();
         let mut aside =
@@ -122,14 +126,15 @@ impl Volumes {
         aside.try_for_each(|name| self.write_user(&name, container, ASIDE))
     }
 
-    /// Hands a container's own volumes over. Those that no heir has then stay when it has gone, until somebody removes them.
+    /// Hands a container's anonymous volumes to its successors. Those that none inherits are kept
+    /// until they are removed manually.
     pub(crate) fn spare(&self, container: &str, heirs: &[String]) -> io::Result<()> {
         heirs.iter().try_for_each(|heir| self.hand_over(container, heir))?;
         let _changing = self.changing();
         let mut left = self.owned_by(container)?;
         for heir in heirs {
             let inherited = self.owned_by(heir)?;
-            // The note is what a removal goes by.
+            // Only the marker protects a volume from removal.
             left.retain(|name| !inherited.contains(name) || self.note(name, heir).is_none());
         }
         left.iter().try_for_each(|name| {
@@ -138,7 +143,8 @@ impl Volumes {
         })
     }
 
-    /// Notes that a container has the volume, which may have been made for another. One with a name stays in any case.
+    /// Records that a container uses an anonymous volume, possibly another container's. Does
+    /// nothing for named volumes.
     pub(crate) fn note_user(&self, name: &str, container: &str, mount: &Mount) -> io::Result<()> {
         if !is_anonymous(name) {
             return Ok(());
@@ -149,7 +155,8 @@ impl Volumes {
 
     fn write_user(&self, name: &str, container: &str, note: &str) -> io::Result<()> {
         let users = self.dir.join(name).join(USERS);
-        // Without the volume, which may just have gone with its last container, there is no place for them.
+        // Do not create parent directories: the volume may just have been removed with its last
+        // user.
         match fs::create_dir(&users) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             made => made?,
@@ -157,11 +164,12 @@ impl Volumes {
         if self.note(name, container).as_deref() == Some(note) {
             return Ok(());
         }
-        // Whole or not at all: an empty one, as a full disk leaves it, would take the volume along.
+        // Write atomically. An empty marker left by a full disk would cause the volume to be
+        // removed with the container.
         let partial = users.with_extension("new");
         fs::write(&partial, note)?;
         let place = users.join(container);
-        // The volume's name says as much.
+        // No sync is needed, because the volume's name already implies this.
         if note.is_empty() && Self::owner(name) == Some(container) {
             return fs::rename(partial, place);
         }
@@ -179,11 +187,12 @@ impl Volumes {
         users.filter_map(|user| user.ok()?.file_name().into_string().ok()).collect()
     }
 
-    /// A container has gone. Where `removes` says so its volumes without a name go too, but for those that another
-    /// container has: they go with the last, as in Docker.
+    /// Drops a removed container's references. With `removes`, also deletes its anonymous volumes
+    /// that no other container uses, as in Docker.
     ///
     /// # Errors
-    /// The first that can't be taken away; the others are.
+    ///
+    /// Returns the first failure, after attempting the remaining volumes.
     pub(crate) fn leave(&self, container: &str, removes: bool) -> Result<(), VolumeError> {
         let links = format!("{INHERITED}{container}-");
         let entries = self.entries()?;
@@ -212,7 +221,8 @@ pub(super) fn is_anonymous(name: &str) -> bool {
     Volumes::owner(name).is_some()
 }
 
-/// Whether a volume was asked for by its name: not made for the container, nor taken over from one that it was made for.
+/// Returns whether a mount names its volume explicitly, rather than creating or inheriting an
+/// anonymous one.
 pub(crate) fn is_by_name(mount: &Mount) -> bool {
     !mount.source.is_empty() && !mount.taken_over
 }
@@ -222,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_containers_own_volumes_tell_their_places_also_when_another_has_them() {
+    fn inherited_volumes_keep_their_targets() {
         let dir = tempfile::tempdir().unwrap();
         let volumes = Volumes::open(dir.path().join("volumes")).unwrap();
         let [first, next] = [7, 8].map(|bits| shoal_proto::TaskId::from_bits(bits).to_string());
@@ -236,11 +246,11 @@ mod tests {
         let expected =
             ["/data", "/log"].map(|path| (Volumes::anonymous(&first, path), path.into()));
         assert_eq!(own, expected);
-        assert_eq!(volumes.own(&first).unwrap().len(), 2, "it may run still");
+        assert_eq!(volumes.own(&first).unwrap().len(), 2, "the predecessor may still be running");
     }
 
     #[test]
-    fn a_guest_that_could_not_be_noted_takes_no_volume_along() {
+    fn failed_marker_write_does_not_remove_volume() {
         let dir = tempfile::tempdir().unwrap();
         let volumes = Volumes::open(dir.path().join("volumes")).unwrap();
         let [maker, guest] = [7, 8].map(|bits| shoal_proto::TaskId::from_bits(bits).to_string());
@@ -255,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn an_heir_hands_on_what_it_has_inherited_and_keeps_what_it_got_first() {
+    fn inheritance_is_transitive_and_first_wins() {
         let dir = tempfile::tempdir().unwrap();
         let volumes = Volumes::open(dir.path().join("volumes")).unwrap();
         let ids = [7, 8, 9, 10].map(|bits| shoal_proto::TaskId::from_bits(bits).to_string());
@@ -275,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_spared_goes_with_its_heir_and_stays_where_that_has_another() {
+    fn preserves_volumes_that_no_successor_inherits() {
         let dir = tempfile::tempdir().unwrap();
         let volumes = Volumes::open(dir.path().join("volumes")).unwrap();
         let [newer, heir] = [7, 8].map(|bits| shoal_proto::TaskId::from_bits(bits).to_string());
@@ -289,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn one_goes_with_the_last_container_that_has_it() {
+    fn removes_volume_with_last_user() {
         let dir = tempfile::tempdir().unwrap();
         let volumes = Volumes::open(dir.path().join("volumes")).unwrap();
         let ids = [7, 8, 9, 10].map(|bits| shoal_proto::TaskId::from_bits(bits).to_string());
@@ -310,11 +320,11 @@ mod tests {
             volumes.leave(container, removes).unwrap();
             assert_eq!(is_there(), expected, "{container}");
         }
-        assert!(volumes.note_user(&name, backup, &taken).is_err(), "it is gone");
+        assert!(volumes.note_user(&name, backup, &taken).is_err(), "the volume was removed");
     }
 
     #[test]
-    fn one_that_was_kept_does_not_go_with_who_has_asked_for_it_by_its_name() {
+    fn keeps_volume_mounted_by_name() {
         let dir = tempfile::tempdir().unwrap();
         let volumes = Volumes::open(dir.path().join("volumes")).unwrap();
         let [first, guest] = [7, 8].map(|bits| shoal_proto::TaskId::from_bits(bits).to_string());

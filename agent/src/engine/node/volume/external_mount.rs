@@ -1,8 +1,8 @@
-//! Volumes whose files are elsewhere, on a server, in memory, on a device: they are mounted at the volume's
-//! place for as long as a container has them.
+//! Volumes backed by a file server, a tmpfs or a device. They are mounted on the volume's data
+//! directory while any container uses them.
 //!
-//! Who has one is on disk too: mounts outlive the agent. One that has other options by now is mounted anew;
-//! the containers that have the old mount keep it.
+//! References are stored on disk because mounts outlive the agent. A volume whose options have
+//! changed is mounted again, and running containers keep the old mount.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -20,15 +20,15 @@ use shoal_proto::spec::volume::{Kind, Source};
 use super::mount_args::Call;
 use super::references::Holders;
 
-/// Beside the volume's files: a file for each container that has it.
+/// Subdirectory with one file per container that uses the mount.
 const HOLDERS: &str = "holders";
-/// For a server to hear that it is not needed any more.
+/// How long to wait for an unmount, which may block on the server.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct Mounts {
     holders: Holders,
-    /// Held while one is mounted or unmounted: a server may take long to answer, and not keep others.
+    /// Per-volume mount locks, so that a slow server does not block other volumes.
     busy: Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
 }
 
@@ -37,7 +37,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Mounts {
-    /// What an agent before this one has mounted, for volumes in that folder.
+    /// Loads the mount references of a previous run from the volumes directory.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
         Ok(Self { holders: Holders::open(dir, HOLDERS)?, busy: Mutex::default() })
     }
@@ -46,7 +46,7 @@ impl Mounts {
         Arc::clone(lock(&self.busy).entry(volume.to_owned()).or_default())
     }
 
-    /// Has it mounted at the volume's folder of files for a container. Waits for its server.
+    /// Adds a reference and mounts the volume at `files` if needed. May block on the server.
     pub(super) fn hold(
         &self,
         files: &Path,
@@ -62,7 +62,7 @@ impl Mounts {
         if is_there(files) { Ok(()) } else { Call::of(source)?.mount(files) }
     }
 
-    /// A container has ended: what nobody has any more is unmounted.
+    /// Drops a holder's references and unmounts the volumes that are no longer used.
     pub(super) fn release(&self, path: impl Fn(&str) -> PathBuf, holder: &str) {
         for volume in self.holders.remove(holder) {
             let turn = self.turn(&volume);
@@ -74,14 +74,15 @@ impl Mounts {
         }
     }
 
-    /// Lets go of what is mounted there, whoever has it: they keep it, and the next get another.
+    /// Detaches the current mount even if it is in use. Running containers keep it, and later ones
+    /// get a new mount.
     pub(super) fn renew(&self, files: &Path, volume: &str) -> io::Result<()> {
         let turn = self.turn(volume);
         let _turn = lock(&turn);
         detach(files)
     }
 
-    /// Who has it.
+    /// Returns the holders of all mounted volumes.
     pub(super) fn holders(&self) -> BTreeSet<String> {
         self.holders.all()
     }
@@ -91,24 +92,24 @@ fn is_mounted(source: &Source) -> bool {
     !matches!(source.kind, Kind::Folder | Kind::Bind)
 }
 
-/// Whether something is mounted at a folder. Its server is not asked, which may have gone.
+/// Returns whether `files` is a mount point, without contacting a possibly dead server.
 fn is_there(files: &Path) -> bool {
     let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT | AtFlags::STATX_DONT_SYNC;
     match statx(CWD, files, flags, StatxFlags::empty()) {
         Ok(found) => found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT),
         Err(Errno::NOENT | Errno::NOTDIR) => false,
-        // The folder itself can be looked at: this comes from what is mounted there.
+        // The underlying directory is accessible, so the error must come from a mounted filesystem.
         Err(_) => true,
     }
 }
 
-/// Without asking a server, which may not answer.
+/// Returns whether `files` is on a block device, without contacting a server.
 fn is_on_device(files: &Path) -> bool {
     let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT | AtFlags::STATX_DONT_SYNC;
     statx(CWD, files, flags, StatxFlags::empty()).is_ok_and(|found| found.stx_dev_major != 0)
 }
 
-/// Unmounts what is at a folder, if anything; containers keep theirs.
+/// Lazily unmounts `files` if it is a mount point. Containers keep their own mounts.
 pub(super) fn detach(files: &Path) -> io::Result<()> {
     if !is_there(files) {
         return Ok(());
@@ -119,15 +120,16 @@ pub(super) fn detach(files: &Path) -> io::Result<()> {
         let disk = is_on_device(&path).then(|| fs::File::open(&path).ok()).flatten();
         let flags = MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW;
         let unmounted = umount2(&path, flags);
-        // Any login can keep it mounted, by a container's /proc/PID/mountinfo; and a disk may go to another node.
+        // Sync explicitly, because the disk may move to another node and any local user can pin the
+        // mount through a container's /proc/PID/mountinfo.
         let _ = disk.map(rustix::fs::syncfs);
-        // Nobody listens any more when it has taken long.
+        // The caller may have timed out.
         let _ = tell.send(unmounted);
     };
     thread::Builder::new().name("unmount".to_owned()).spawn(unmount)?;
     match told.recv_timeout(PATIENCE) {
         Ok(unmounted) => Ok(unmounted?),
-        // It has left its place at once. The rest is between the kernel and the server.
+        // The mount point was detached immediately. The kernel finishes in the background.
         Err(_) => Ok(()),
     }
 }

@@ -1,4 +1,4 @@
-//! What mount(2) is asked for as a volume, and why it is refused, in words that help.
+//! Builds the mount(2) arguments for a volume and turns mount failures into actionable errors.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs};
@@ -10,29 +10,30 @@ use nix::mount::{MsFlags, mount};
 use rustix::mount::{FsOpenFlags, fsconfig_set_flag, fsconfig_set_string, fsopen};
 use shoal_proto::spec::volume::{Kind, Source};
 
-/// A server accepts a connection by then, or is taken for missing: the kernel would try for minutes.
+/// Timeout for connecting to a file server. The kernel itself would retry for minutes.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Bytes of the longest value that a file system takes by fsconfig(2).
+/// Maximum length in bytes of an fsconfig(2) value.
 const LONGEST: usize = 255;
-/// Where rpcbind tells the ports of NFS 2 and 3.
+/// Port of rpcbind, which NFS versions 2 and 3 contact first.
 const RPCBIND: u16 = 111;
 const NFS: u16 = 2049;
 const SMB: u16 = 445;
 
-/// One call.
+/// Arguments for one mount(2) call.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Call {
     file_system: String,
     device: String,
     flags: MsFlags,
-    /// What the file system itself reads. Passwords are among them.
+    /// Filesystem-specific options. May contain passwords.
     options: Vec<String>,
-    /// Where its server listens, if it does so by TCP.
+    /// Address of the file server, if it uses TCP.
     server: Option<SocketAddr>,
 }
 
 impl Call {
-    /// The server is named by its address: the kernel knows no names.
+    /// Builds the arguments for a volume source. Resolves the server's hostname, which the kernel
+    /// cannot do.
     pub(super) fn of(source: &Source) -> io::Result<Self> {
         let is_shared = source.kind == Kind::Shared;
         let mut flags = MsFlags::empty();
@@ -64,13 +65,13 @@ impl Call {
         Ok(Self { file_system: source.file_system.clone(), device, flags, options, server })
     }
 
-    /// Waits for its server, a bounded time for one that is not there.
+    /// Mounts the filesystem at `at`, after checking with a timeout that its server is reachable.
     pub(super) fn mount(&self, at: &Path) -> io::Result<()> {
         let Self { file_system, device, flags, options, .. } = self;
         let failed = |kind, reason: String| {
             io::Error::new(kind, format!("mount {file_system} {device}: {reason}"))
         };
-        // Asked first, since no server helps then.
+        // Check kernel support before contacting the server.
         let opened = fsopen(file_system.as_str(), FsOpenFlags::FSOPEN_CLOEXEC);
         if opened.err() == Some(rustix::io::Errno::NODEV) {
             let reason = format!(
@@ -89,10 +90,10 @@ impl Call {
         let Some(server) = self.server else { return Ok(()) };
         let Err(error) = TcpStream::connect_timeout(&server, PATIENCE) else { return Ok(()) };
         let hint = match server.port() {
-            RPCBIND => ", the rpcbind of NFS 3; for a server of NFS 4 say \"nfsvers=4\"",
+            RPCBIND => " (rpcbind for NFS 3; for an NFS 4 server, add \"nfsvers=4\")",
             _ => "",
         };
-        Err(io::Error::new(error.kind(), format!("no answer from {server}{hint}: {error}")))
+        Err(io::Error::new(error.kind(), format!("cannot connect to {server}{hint}: {error}")))
     }
 
     fn reason(&self, errno: Errno) -> String {
@@ -100,19 +101,20 @@ impl Call {
         match errno {
             Errno::EINVAL => match self.refused_option() {
                 Some(name) => {
-                    format!("o: {name} is no option of {}, or has a wrong value", self.file_system)
+                    format!("o: {name} is not a valid {} option, or has an invalid value", self.file_system)
                 }
                 None => errno.desc().to_owned(),
             },
-            Errno::ENOENT if is_shared => "the server has nothing there for this node".to_owned(),
+            Errno::ENOENT if is_shared => "the server does not export this path to this node".to_owned(),
             Errno::EACCES | Errno::EPERM if is_shared => {
-                "the server refuses this node, or the user or password in \"o\"".to_owned()
+                "the server denied access to this node, or rejected the user or password in \"o\"".to_owned()
             }
             _ => errno.desc().to_owned(),
         }
     }
 
-    /// The kernel names none to who gives it all at once.
+    /// Finds the rejected option by trying each with fsconfig(2), because mount(2) does not name
+    /// it.
     fn refused_option(&self) -> Option<&str> {
         let system = fsopen(self.file_system.as_str(), FsOpenFlags::FSOPEN_CLOEXEC).ok()?;
         let is_refused = |option: &&String| match option.split_once('=') {
@@ -124,17 +126,17 @@ impl Call {
     }
 }
 
-/// As in Docker one of IPv4 where there is one.
+/// Resolves a hostname, preferring IPv4 as Docker does.
 fn address(host: &str) -> io::Result<IpAddr> {
     let found = (host, 0)
         .to_socket_addrs()
-        .map_err(|error| io::Error::new(error.kind(), format!("the address of {host}: {error}")))?;
+        .map_err(|error| io::Error::new(error.kind(), format!("cannot resolve {host}: {error}")))?;
     let found: Vec<IpAddr> = found.map(|address| address.ip()).collect();
     let first = found.iter().find(|address| address.is_ipv4()).or(found.first());
     first.copied().ok_or_else(|| io::Error::other(format!("{host} has no address")))
 }
 
-/// Where its server is asked first; none where that is not by TCP.
+/// Returns the first TCP port that the client connects to, or `None` if it does not use TCP.
 fn port(source: &Source) -> Option<u16> {
     let begins = |text: &str| source.options.iter().any(|option| option.starts_with(text));
     let value = |name: &str| {
@@ -144,7 +146,7 @@ fn port(source: &Source) -> Option<u16> {
     if ["udp", "rdma", "proto=udp", "proto=rdma"].into_iter().any(begins) {
         return None;
     }
-    // The kernel's own choice is version 3.
+    // The kernel defaults to NFS version 3.
     let version = value("nfsvers").or_else(|| value("vers"));
     let is_four = version.is_some_and(|version| version.starts_with('4')) || begins("v4");
     let usual = match source.file_system.as_str() {
@@ -159,7 +161,8 @@ fn port(source: &Source) -> Option<u16> {
     }
 }
 
-/// The flag of mount(2) that an option is, and whether it sets it; none for a file system's own.
+/// Returns the mount(2) flag for an option and whether it is set or cleared. Returns `None` for
+/// filesystem-specific options.
 fn flag(option: &str) -> Option<(MsFlags, bool)> {
     Some(match option {
         "ro" => (MsFlags::MS_RDONLY, true),
@@ -183,7 +186,7 @@ fn flag(option: &str) -> Option<(MsFlags, bool)> {
         "nostrictatime" => (MsFlags::MS_STRICTATIME, false),
         "lazytime" => (MsFlags::MS_LAZYTIME, true),
         "nolazytime" => (MsFlags::MS_LAZYTIME, false),
-        // What mount(8) makes of these is done already.
+        // These options matter only to mount(8).
         "defaults" | "auto" | "noauto" | "_netdev" => (MsFlags::empty(), true),
         _ => return None,
     })
@@ -203,9 +206,9 @@ mod tests {
         Call::of(&shoal_proto::spec::volume::source(&options).unwrap()).unwrap()
     }
 
-    /// This kernel may have none of them.
+    /// Does not mount anything, because the kernel may lack these filesystems.
     #[test]
-    fn servers_are_mounted_by_their_addresses_and_flags_are_no_data() {
+    fn resolves_servers_and_separates_flags() {
         let nfs = call("nfs", ":/exports", "addr=127.0.0.1,ro,nolock,nfsvers=4,noatime");
         let flags = MsFlags::MS_RDONLY | MsFlags::MS_NOATIME;
         assert_eq!((&*nfs.device, nfs.flags), (":/exports", flags));
@@ -220,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_is_asked_where_it_listens_first() {
+    fn selects_initial_server_port() {
         for (kind, options, port) in [
             ("nfs", "", Some(111)),
             ("nfs", ",vers=3,port=2049", Some(2049)),
@@ -237,13 +240,13 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_is_not_there_is_named() {
+    fn error_names_unreachable_server() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let nfs = call("nfs4", ":/a", &format!("addr=127.0.0.1,port={port}"));
         nfs.reach().unwrap();
         drop(listener);
         let error = nfs.reach().unwrap_err().to_string();
-        assert!(error.starts_with(&format!("no answer from 127.0.0.1:{port}: ")), "{error}");
+        assert!(error.starts_with(&format!("cannot connect to 127.0.0.1:{port}: ")), "{error}");
     }
 }

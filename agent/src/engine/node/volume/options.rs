@@ -1,4 +1,4 @@
-//! What a volume's files are: the options that it was made with, in a file beside them, and who may give it others.
+//! Stores a volume's driver options and decides when they may change.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -14,25 +14,27 @@ use super::{FILES, VolumeError, Volumes};
 
 const OPTIONS: &str = "options.json";
 
-/// What a volume was made with; without options it is a folder of the node's own.
+/// A volume's stored options. Without options, the volume is a plain local directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Recorded {
     pub(super) options: BTreeMap<String, String>,
-    /// By those who use it, whose newer options take the place of these.
+    /// Whether the options came from a container's mount, so that a later mount may replace them.
     declared: bool,
 }
 
 impl Volumes {
-    /// What its files are, and what its options allow.
+    /// Returns a volume's backing source.
     ///
     /// # Errors
-    /// It can't be read what it was made with.
+    ///
+    /// Returns an error if its stored options are unreadable or invalid.
     pub(crate) fn source(&self, name: &str) -> Result<Source, VolumeError> {
         parse(name, &self.recorded(name)?.options)
     }
 
-    /// Whether its files are the host's too, with the owners that they have there: its folders, or a disk or share that it has
-    /// mounted itself. So they are where that can't be told.
+    /// Returns whether the volume's files are also visible to the host with host ownership: a host
+    /// directory, or a disk or share that the host has mounted. Returns `true` if this cannot be
+    /// determined.
     pub(crate) fn is_of_host(&self, name: &str) -> bool {
         let Ok(source) = self.source(name) else { return true };
         if source.is_private() || source.is_of_host() {
@@ -41,7 +43,7 @@ impl Volumes {
         let (Ok(host), Ok(all)) = (MountTable::read(), self.dir.canonicalize()) else {
             return true;
         };
-        // Another volume of the same disk is not the host's, nor this one where the agent's folder is seen twice.
+        // Ignore other volumes on the same disk and aliases of the agent's own directory.
         let is_volume = |place: &PathBuf| {
             let folder = place.parent().and_then(Path::parent).filter(|_| place.ends_with(FILES));
             folder.is_some_and(|folder| is_same(folder, &all))
@@ -49,12 +51,12 @@ impl Volumes {
         !host.other_places(&all.join(name).join(FILES)).iter().all(is_volume)
     }
 
-    /// Where its files are to be seen on the host.
+    /// Returns the host path of a volume's data.
     pub(crate) fn mountpoint(&self, name: &str) -> PathBuf {
         self.bound(name).unwrap_or_else(|| self.path(name))
     }
 
-    /// The folder of the host's that it is made of; none when it has one of its own.
+    /// Returns the host directory behind a bind volume, or `None` for other volumes.
     pub(crate) fn bound(&self, name: &str) -> Option<PathBuf> {
         match self.source(name) {
             Ok(Source { kind: Kind::Bind, device, .. }) => Some(device.into()),
@@ -62,14 +64,15 @@ impl Volumes {
         }
     }
 
-    /// Where the host sees the files of one that is not [bound](Self::bound): in its own folder, and in an overlay's upper one.
+    /// Returns the host directories with the data of a volume that is not [bound](Self::bound): its
+    /// data directory and any overlay upper directory.
     pub(crate) fn folders_of(&self, name: &str) -> Vec<PathBuf> {
         let options = self.source(name).map(|source| source.options).unwrap_or_default();
         let upper = options.iter().filter_map(|option| option.strip_prefix("upperdir="));
         upper.map(PathBuf::from).chain([self.path(name)]).collect()
     }
 
-    /// Whether it is made of a folder of the host's, or will be when it is provided for the mount.
+    /// Returns whether the volume is a bind volume, or will become one for this mount.
     pub(crate) fn is_to_be_bound(&self, name: &str, mount: &Mount) -> bool {
         let recorded = self.recorded(name).unwrap_or_default();
         let options = match asked_options(mount) {
@@ -79,10 +82,12 @@ impl Volumes {
         volume::source(options).is_ok_and(|source| source.kind == Kind::Bind)
     }
 
-    /// For who only comes for a container's files, and is to change nothing for others.
+    /// Checks that accessing a stopped container's files would not change the volume for other
+    /// users.
     ///
     /// # Errors
-    /// To provide it for that mount would give it other options.
+    ///
+    /// Returns an error if this mount would change the volume's options.
     pub(crate) fn check_unchanged(&self, name: &str, mount: &Mount) -> Result<(), VolumeError> {
         let recorded = self.recorded(name)?;
         match asked_options(mount) {
@@ -93,15 +98,15 @@ impl Volumes {
         }
     }
 
-    /// Gives it the options of who uses it, unless it was made by hand, or they would hide files. Returns what it is
-    /// made of, and whether that is something else now than it was.
+    /// Applies a mount's options to the volume, unless it was created manually or they would hide
+    /// data. Returns the backing source and whether it changed.
     pub(super) fn declare(
         &self,
         name: &str,
         options: &BTreeMap<String, String>,
         holder: &str,
     ) -> Result<(Source, bool), VolumeError> {
-        // Without its options it would be another one, and what is written would be lost.
+        // Fail if the options are unreadable, because data would be written to the wrong place.
         let recorded = self.recorded(name)?;
         let new = parse(name, options)?;
         if *options == recorded.options {
@@ -113,12 +118,13 @@ impl Volumes {
             if has_files() {
                 return Err(VolumeError::HasFiles { name, mount });
             }
-            // One that had options before gets them back in a rollback, whose later tasks still run.
+            // Exempt volumes that had options before: a rollback restores them while newer tasks
+            // are still running.
             if !recorded.declared && self.folder_holders.of(&name).iter().any(|one| one != holder) {
                 return Err(VolumeError::Held { name, mount });
             }
         } else if !recorded.declared {
-            // Whoever names it without options takes what somebody has made.
+            // A mount without options uses a manually created volume as it is.
             return match options.is_empty() {
                 true => Ok((parse(name, &recorded.options)?, false)),
                 false => Err(VolumeError::Differs(name.to_owned())),
@@ -147,12 +153,12 @@ impl Volumes {
     }
 }
 
-/// None where a mount takes its volume as it is.
+/// Returns the options that a mount requests, or `None` if it uses the volume as it is.
 pub(super) fn asked_options(mount: &Mount) -> Option<&VolumeOptions> {
     mount.volume.as_ref().filter(|wanted| !wanted.labels_alone)
 }
 
-/// What such a volume is made of.
+/// Parses driver options into a backing source.
 pub(super) fn parse(name: &str, options: &BTreeMap<String, String>) -> Result<Source, VolumeError> {
     let wrong = |error| VolumeError::Options { name: name.to_owned(), error };
     volume::source(options).map_err(wrong)
@@ -167,7 +173,7 @@ fn is_same(one: &Path, other: &Path) -> bool {
 mod tests {
     use super::*;
 
-    /// A mount with these options, of a folder of the node's.
+    /// Returns a volume mount whose options bind a host directory.
     fn bound(device: &Path) -> Mount {
         let device = device.display().to_string();
         let options = [("type", "none"), ("o", "bind"), ("device", &device)];
@@ -177,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_its_own_folder_stands_against_its_first_options_also_after_the_agents_end() {
+    fn rejects_new_options_while_in_use_across_restarts() {
         let dir = tempfile::tempdir().unwrap();
         let open = || Volumes::open(dir.path().join("volumes")).unwrap();
         let plain = Mount { volume: Some(VolumeOptions::default()), ..Mount::default() };
@@ -187,7 +193,7 @@ mod tests {
         open().release_others(&[].into());
         bind().unwrap();
         open().provide("data", &plain, "updated").unwrap();
-        bind().expect("a rollback");
+        bind().expect("a rollback should restore the options");
     }
 
     #[test]
@@ -202,11 +208,11 @@ mod tests {
         fs::create_dir(&folders[0]).unwrap();
         assert!(volumes.is_to_be_bound("data", &bound(&folders[0])));
         assert!(!volumes.is_to_be_bound("data", &Mount::default()));
-        assert!(provide("data", &bound(&folders[1])).unwrap_err().contains("there is no"));
+        assert!(provide("data", &bound(&folders[1])).unwrap_err().contains("does not exist on this node"));
         assert_eq!(provide("data", &bound(&folders[0])).unwrap(), folders[0]);
         fs::create_dir(&folders[1]).unwrap();
         assert_eq!(provide("data", &bound(&folders[1])).unwrap(), folders[1]);
-        // Who says nothing of it takes it as it is.
+        // A mount without options uses the volume as it is.
         assert_eq!(provide("data", &Mount::default()).unwrap(), folders[1]);
         let labelled = Some(VolumeOptions { labels_alone: true, ..VolumeOptions::default() });
         assert_eq!(
@@ -219,19 +225,19 @@ mod tests {
         let own = provide("own", &Mount::default()).unwrap();
         fs::write(own.join("file"), "kept").unwrap();
         let refused = provide("own", &bound(&folders[0])).unwrap_err();
-        assert!(refused.contains("has files of its own"), "{refused}");
+        assert!(refused.contains("contains local data"), "{refused}");
         assert!(own.join("file").exists());
 
         let external = Mount { external: true, ..Mount::default() };
-        assert!(provide("none", &external).unwrap_err().contains("made elsewhere"));
+        assert!(provide("none", &external).unwrap_err().contains("external volume none not found"));
         assert!(!volumes.path("none").exists());
 
         let by_hand = bound(&folders[0]).volume.unwrap().options;
         volumes.create("hand", &BTreeMap::new(), &by_hand).unwrap();
-        assert!(provide("hand", &bound(&folders[1])).unwrap_err().contains("by hand"));
+        assert!(provide("hand", &bound(&folders[1])).unwrap_err().contains("created manually"));
         let plain = Mount { volume: Some(VolumeOptions::default()), ..Mount::default() };
         assert_eq!(provide("hand", &plain).unwrap(), folders[0]);
         volumes.remove("hand", || Ok(Vec::new())).unwrap();
-        assert!(folders[0].exists(), "what is bound is not the volume's to remove");
+        assert!(folders[0].exists(), "the bound directory must not be deleted");
     }
 }

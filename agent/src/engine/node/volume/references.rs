@@ -1,5 +1,5 @@
-//! Who has which volumes just now: containers, and who copies their files. It is on disk too, a file for each in a folder
-//! beside the volume's files: containers outlive the agent.
+//! Tracks which containers and copy operations currently use each volume. References are also
+//! stored as files in the volume's directory, because containers outlive the agent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -9,16 +9,16 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 #[derive(Debug)]
 pub(super) struct Holders {
-    /// That of all volumes.
+    /// Root directory of all volumes.
     dir: PathBuf,
-    /// What the folder is called in each.
+    /// Name of the references subdirectory in each volume.
     name: &'static str,
-    /// No set is empty.
+    /// Holders by volume. No set is empty.
     by_volume: Mutex<BTreeMap<String, BTreeSet<String>>>,
 }
 
 impl Holders {
-    /// With those that an agent before this one has noted.
+    /// Loads the references recorded by a previous run.
     pub(super) fn open(dir: &Path, name: &'static str) -> io::Result<Self> {
         let mut found: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for volume in super::entries(dir)? {
@@ -27,7 +27,7 @@ impl Holders {
                 holders => drop(found.insert(volume, holders?)),
             }
         }
-        // Links to inherited volumes are among those.
+        // Skip hidden entries such as symlinks to inherited volumes.
         found.retain(|volume, holders| !super::is_hidden(volume) && !holders.is_empty());
         Ok(Self { dir: dir.to_owned(), name, by_volume: Mutex::new(found) })
     }
@@ -36,8 +36,11 @@ impl Holders {
         self.by_volume.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Adds a reference.
+    ///
     /// # Errors
-    /// It is not on disk: this agent alone knows it.
+    ///
+    /// Returns an error if it cannot be saved. It is still recorded in memory.
     pub(super) fn add(&self, volume: &str, holder: &str) -> io::Result<()> {
         self.known().entry(volume.to_owned()).or_default().insert(holder.to_owned());
         let folder = self.dir.join(volume).join(self.name);
@@ -45,12 +48,12 @@ impl Holders {
         fs::write(folder.join(holder), "")
     }
 
-    /// Returns the volumes that he was the last to have.
+    /// Removes a holder's references and returns the volumes that are now unused.
     pub(super) fn remove(&self, holder: &str) -> Vec<String> {
         let mut free = Vec::new();
         self.known().retain(|volume, holders| {
             if holders.remove(holder) {
-                // The next agent takes away those of whom it knows nothing.
+                // Stale references are cleaned up at the next start.
                 let _ = fs::remove_file(self.dir.join(volume).join(self.name).join(holder));
             }
             free.extend(holders.is_empty().then(|| volume.clone()));

@@ -1,4 +1,4 @@
-//! What is wrong with a Dockerfile, with the lines around it.
+//! Adds source excerpts to Dockerfile errors.
 
 use shoal_image::build::BuildError;
 use shoal_proto::text::diagnostic::Diagnostic;
@@ -51,7 +51,7 @@ mod tests {
     const FILE: &str = "FROM busybox\nARG A\nRUN make \\\n    all\nCMD x\nUSER 1\nENV A=b\n";
 
     #[test]
-    fn the_whole_instruction_is_marked() {
+    fn marks_entire_instruction() {
         let diagnostic = diagnostic("Dockerfile", 3, 1, "RUN make all: exit code 2");
         let error = BuildError::Command { diagnostic, output: "more".to_owned() };
         let shown = "Dockerfile:3:1: RUN make all: exit code 2
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_within_a_line_is_shown() {
+    fn marks_column() {
         let shown = "a/Dockerfile:7:5: no
    5 | CMD x
    6 | USER 1
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_about_no_line_stays_as_it_is() {
+    fn keeps_message_without_location() {
         for error in [
             BuildError::Context("Dockerfile:3:1: x".to_owned()),
             diagnostic("other", 3, 1, "x").into(),

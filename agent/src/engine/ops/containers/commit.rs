@@ -1,4 +1,4 @@
-//! Images of containers.
+//! Creates images from containers (`commit`).
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -13,7 +13,8 @@ use crate::engine::node::Node;
 use crate::engine::ops::OpError;
 use crate::engine::{Caller, container, task};
 
-/// One for each task that is being committed: the end of one commit would let it go on during another.
+/// Per-task commit locks. Without them, one commit could unpause the container while another is
+/// still reading it.
 #[derive(Debug, Default)]
 pub(super) struct Locks(Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>);
 
@@ -27,7 +28,8 @@ impl Locks {
     }
 }
 
-/// Makes an image of what is in a container now, as long as somebody waits for it. Returns its id.
+/// Creates an image from a container's filesystem and returns its ID. Canceled if the client
+/// disconnects.
 pub(super) async fn commit(
     node: &Node,
     target: &Target,
@@ -57,7 +59,7 @@ pub(super) async fn commit(
         }
     };
     let config = container::committed(&image, &spec, &ports).map_err(|error| {
-        OpError::Failed(format!("the container's image configuration: {error}"))
+        OpError::Failed(format!("invalid image configuration for the container: {error}"))
     })?;
     let (rootfs, _) = super::files::snapshot(node, target.id()).await?;
     let given = mount_points(&rootfs).map_err(|error| OpError::Failed(error.to_string()))?;
@@ -78,16 +80,17 @@ pub(super) async fn commit(
     };
     let committed = tokio::select! {
         committed = node.images.commit(id, options) => committed,
-        () = caller.gone() => return Err(OpError::Cancelled("nobody waits for the image any more".to_owned())),
+        () = caller.gone() => return Err(OpError::Cancelled("commit canceled: the client disconnected".to_owned())),
     };
     drop(halted);
     let image = committed?;
-    // The container may be removed next: a power cut would then cost both.
+    // Sync the image to disk. If the container is removed next, a power failure would otherwise
+    // lose both.
     node.images.settle().await?;
     Ok(image.id.to_string())
 }
 
-/// A container whose processes stand still while its files are read.
+/// Guard that keeps a container paused while its files are read.
 struct Halted {
     runtime: Runtime,
     id: String,
@@ -105,7 +108,7 @@ impl Halted {
 impl Drop for Halted {
     fn drop(&mut self) {
         if let Err(error) = self.runtime.pause(&self.id, false) {
-            tracing::warn!(container.id = self.id, %error, "it stays paused after its commit");
+            tracing::warn!(container.id = self.id, %error, "cannot unpause the container after commit");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The execs that a client is attached to: a signal finds them by the number that the client was
-//! told. It has a request of its own, as input that nobody reads would hold it up.
+//! Registry of attached exec processes, so that clients can signal them by PID. Signals use a
+//! separate request because unread stdin could block the exec stream.
 
 use crate::engine::ops::OpError;
 
@@ -18,7 +18,7 @@ struct Running {
     process: ExecProcess,
 }
 
-/// An exec's entry; dropped, it is gone.
+/// Registration of an exec process, removed on drop.
 pub(super) struct Entry {
     execs: Execs,
     pub(super) number: u32,
@@ -38,7 +38,7 @@ impl Execs {
             Some(exec) if exec.container == container => exec
                 .process
                 .signal(signal)
-                .map_err(|error| OpError::Conflict(format!("signal the exec: {error}"))),
+                .map_err(|error| OpError::Conflict(format!("cannot signal the exec process: {error}"))),
             _ => Err(OpError::ExecNotFound(number)),
         }
     }

@@ -1,4 +1,4 @@
-//! Files in and out of containers.
+//! Container filesystem operations: copy, export and diff.
 
 use std::fs::File;
 use std::io;
@@ -21,9 +21,9 @@ use crate::engine::ops::{OpError, OpStream};
 use crate::engine::{Caller, container, task};
 
 const CHUNK: usize = 64 << 10;
-/// A tar archive's header.
+/// Size of a tar header block in bytes.
 const BLOCK: usize = 512;
-/// Bytes before the first entry at the most: its attributes have 1 MiB.
+/// Maximum size in bytes of the first entry's headers. Its extended attributes can take 1 MiB.
 const MOST_HEADERS: usize = 2 << 20;
 
 pub(super) async fn snapshot(node: &Node, id: &str) -> Result<(Rootfs, Option<Image>), OpError> {
@@ -33,7 +33,7 @@ pub(super) async fn snapshot(node: &Node, id: &str) -> Result<(Rootfs, Option<Im
     Ok((container::rootfs(snapshot), image))
 }
 
-/// Volumes of a container that does not run, mounted for a copy until this is dropped.
+/// Guard that keeps a stopped container's volumes mounted during a copy.
 struct Lent {
     node: Node,
     holder: String,
@@ -61,13 +61,13 @@ async fn start(
 ) -> Result<(ArchiveProcess, Option<Lent>), OpError> {
     let (rootfs, image) = snapshot(node, target.id()).await?;
     let described = || match target {
-        // It has nothing of what is mounted.
+        // An export does not include mounts.
         _ if *archive == Archive::Export => Ok(Default::default()),
         Target::Single(single) => {
             let record = single.record();
             let image = serde_json::from_str(&record.image_config);
             let spec = record.config.unwrap_or_default().spec.unwrap_or_default();
-            Ok((spec, image.map_err(|error| format!("its image's configuration: {error}"))?))
+            Ok((spec, image.map_err(|error| format!("invalid image configuration: {error}"))?))
         }
         Target::Task(task) => {
             let image = image.as_ref().map(|image| image.config.clone()).unwrap_or_default();
@@ -96,10 +96,11 @@ async fn start(
         }
         let (own, has_volumes, mut has_ended) = (rootfs.clone(), lent.is_some(), false);
         let stopped = || {
-            // Just now, and with it went the volumes that a server has: a copy would go to the folder beneath.
+            // The container just exited and its network volumes were unmounted. Retry, or the copy
+            // would go to the bare mount point.
             if !has_volumes {
                 has_ended = true;
-                return Err("it has ended".to_owned());
+                return Err("the container has exited".to_owned());
             }
             let (spec, image) = described()?;
             container::stopped_files(node, target.id(), &spec, &image, own)
@@ -120,7 +121,9 @@ pub(super) async fn diff(node: &Node, id: &str, caller: Caller) -> Result<Vec<St
     Ok(found.into_iter().map(|(letter, path)| format!("{letter} {}", path.display())).collect())
 }
 
-/// After its files have been gone through: what is taken away meanwhile is passed by. Its layer goes before its volumes.
+/// Checks after a traversal that the container still exists, because concurrently deleted files are
+/// silently skipped. The writable layer is removed before the volumes, so checking it is
+/// sufficient.
 fn check_whole(node: &Node, id: &str) -> Result<(), OpError> {
     match node.images.has_snapshot(id) {
         true => Ok(()),
@@ -147,7 +150,8 @@ pub(super) async fn export(node: &Node, target: &Target) -> Result<OpStream<TarC
     }))
 }
 
-/// Answers once the first entry is there, so that a path that is missing is an error of the call.
+/// Streams a path from a container as a tar archive. Waits for the first entry, so that a missing
+/// path fails the call itself.
 pub(super) async fn copy_from(
     node: &Node,
     target: &Target,
@@ -158,11 +162,11 @@ pub(super) async fn copy_from(
     let (mut process, lent) = start(node, target, &archive).await?;
     drop(process.input());
     let Some(mut stdout) = process.output() else {
-        return Err(OpError::Internal("no pipe from the process".to_owned()));
+        return Err(OpError::Internal("the archive process has no output pipe".to_owned()));
     };
     let first = tokio::select! {
         first = first_headers(&mut stdout) => first,
-        () = caller.gone() => return Err(OpError::Cancelled("nobody waits for the copy".to_owned())),
+        () = caller.gone() => return Err(OpError::Cancelled("copy canceled: the client disconnected".to_owned())),
     };
     let Ok(first) = first else {
         process.end().await?;
@@ -185,8 +189,8 @@ pub(super) async fn copy_from(
     }))
 }
 
-/// An archive up to its first entry's own header, before which long names and attributes have theirs (tar(5): the size is
-/// octal at 124, the type at 156).
+/// Reads through the first entry's header, including any preceding long-name and PAX headers. In
+/// tar(5), the octal size is at offset 124 and the type at 156.
 async fn first_headers(archive: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Vec<u8>> {
     let (mut read, mut length) = (Vec::new(), BLOCK);
     while length <= MOST_HEADERS {
@@ -230,7 +234,7 @@ pub(super) async fn copy_to(
 ) -> Result<String, OpError> {
     let first = parts.next().await.transpose()?.and_then(|first| first.part);
     let Some(ToPart::Header(header)) = first else {
-        return Err(OpError::Invalid("a copy begins with its header".to_owned()));
+        return Err(OpError::Invalid("the first copy message must be a header".to_owned()));
     };
     let target = api.target(&header.container)?;
     let archive = Archive::Unpack {
@@ -240,12 +244,13 @@ pub(super) async fn copy_to(
     };
     let (mut process, _lent) = start(api.node(), &target, &archive).await?;
     let input =
-        process.input().ok_or_else(|| OpError::Internal("no pipe to the process".to_owned()))?;
+        process.input().ok_or_else(|| OpError::Internal("the archive process has no input pipe".to_owned()))?;
     let input = input.into_owned_fd().map_err(|error| OpError::Internal(error.to_string()))?;
     let handle = tokio::runtime::Handle::current();
     let source = Parts { parts, handle, current: Bytes::new() };
     let passed = tokio::task::spawn_blocking(move || pass_on(source, input.into()));
-    // A process that has ended early says why. One that a start or a removal has ended did so for want of more to come.
+    // A process that exits early reports the reason. If a start or removal aborted it, do not wait
+    // for the stalled upload.
     let ended = process.end().await;
     if let Err(error @ ArchiveError::Overtaken) = ended {
         return Err(error.into());
@@ -255,7 +260,7 @@ pub(super) async fn copy_to(
     Ok(target.id().to_owned())
 }
 
-/// The bytes that a client sends, for a thread that waits for them.
+/// Blocking reader over the data that the client uploads.
 struct Parts {
     parts: OpStream<CopyToContainerRequest>,
     handle: tokio::runtime::Handle,
@@ -279,13 +284,13 @@ impl io::Read for Parts {
     }
 }
 
-/// Hands an archive on without its compression.
+/// Decompresses an archive and writes it to `input`.
 fn pass_on(source: impl io::Read, mut input: File) -> Result<(), OpError> {
     let mut plain = shoal_image::decompress(source)
-        .map_err(|error| OpError::Invalid(format!("the archive: {error}")))?;
+        .map_err(|error| OpError::Invalid(format!("cannot read the archive: {error}")))?;
     match io::copy(&mut plain, &mut input) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(OpError::Invalid(format!("the archive: {error}")))
+            Err(OpError::Invalid(format!("cannot read the archive: {error}")))
         }
         _ => Ok(()),
     }

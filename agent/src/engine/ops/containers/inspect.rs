@@ -1,4 +1,4 @@
-//! Containers as listings and `inspect` show them.
+//! Builds the responses for container listings and `inspect`.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,8 @@ use crate::engine::ops::directory_size;
 use crate::engine::standalone::{self, Attached, Single, Singles, shown_ports};
 use crate::engine::{Caller, container, task};
 
-/// The newest first. Of what tasks execute it has what their services say; see [`commands`].
+/// Lists containers, newest first. Task commands come only from the service spec until [`commands`]
+/// completes them.
 pub(super) fn list(singles: &Singles, all: bool) -> Vec<ContainerSummary> {
     let own = singles.all().into_iter().map(|single| summary(singles.node(), &single.record()));
     let tasks = task::all(singles.node()).into_iter();
@@ -28,7 +29,7 @@ pub(super) fn list(singles: &Singles, all: bool) -> Vec<ContainerSummary> {
     shown
 }
 
-/// Tells of tasks' containers what they execute, with their images' part of it.
+/// Fills in the image ID and effective command of task containers, including the image's defaults.
 pub(super) async fn commands(node: &Node, shown: &mut [ContainerSummary]) {
     if shown.iter().all(|one| one.task_id.is_empty()) {
         return;
@@ -45,7 +46,8 @@ pub(super) async fn commands(node: &Node, shown: &mut [ContainerSummary]) {
     }
 }
 
-/// Single containers whose image has lost its name, perhaps to another one, are shown with its id, as by Docker.
+/// Shows the image ID for standalone containers whose image name no longer refers to that image, as
+/// Docker does.
 pub(super) fn outdated(node: &Node, shown: &mut [ContainerSummary]) {
     for one in shown.iter_mut().filter(|one| one.task_id.is_empty()) {
         let meant = node.images.id_of(&one.image).map(|id| id.to_string());
@@ -55,13 +57,14 @@ pub(super) fn outdated(node: &Node, shown: &mut [ContainerSummary]) {
     }
 }
 
-/// As the service says where its image is not on the node any more.
+/// Returns a task's effective command, or just the spec's if the image is no longer on the node.
 fn task_command(spec: &ContainerSpec, image: Option<Image>) -> Vec<String> {
     let own = image.and_then(|image| image.config.config().clone()).unwrap_or_default();
     container::command(spec, own.entrypoint().as_deref(), own.cmd().as_deref())
 }
 
-/// What the container was made of; of one that has ended, what has the image's name now.
+/// Returns the image that a task was created from. If its snapshot is gone, resolves `name`
+/// instead.
 async fn image_of(node: &Node, task: &str, name: &str) -> Option<Image> {
     let made_of = node.images.snapshot(task).await.ok().flatten();
     match made_of.and_then(|(_, image)| image) {
@@ -82,7 +85,7 @@ fn summary(node: &Node, record: &ContainerRecord) -> ContainerSummary {
     let spec = config.spec.unwrap_or_default();
     let image: ImageConfiguration = serde_json::from_str(&record.image_config).unwrap_or_default();
     let networks = match (networks.is_empty(), spec.network_mode.as_str()) {
-        // It has none of its own.
+        // The container shares another container's network namespace.
         (true, mode) if mode.starts_with("container:") => Vec::new(),
         (true, mode) => vec![mode.to_owned()],
         (false, _) => networks.into_iter().map(|network| network.network).collect(),
@@ -107,13 +110,14 @@ fn summary(node: &Node, record: &ContainerRecord) -> ContainerSummary {
     }
 }
 
-/// Whether scripts find a service's or a stack's containers by that label: no image is to pass for one.
+/// Returns whether a label identifies a container's service or stack. Images must not be able to
+/// spoof these labels.
 fn tells_owner(label: &str) -> bool {
     let families = ["com.docker.swarm.", "com.docker.stack.", "com.docker.compose."];
     families.iter().any(|family| label.starts_with(family))
 }
 
-/// As executed; before the first start what it will be.
+/// Returns the command that the container ran, or will run if it has not been started.
 fn command(record: &ContainerRecord) -> Vec<String> {
     if !record.args.is_empty() {
         return record.args.clone();
@@ -133,15 +137,14 @@ fn command(record: &ContainerRecord) -> Vec<String> {
     args
 }
 
-/// A task has a container to be seen from its start on; one that is to be removed, until it has ended:
-/// nothing of it is left then that the managers have not been told of. Of one that was rejected there was
-/// never a container that ran.
+/// Returns whether a task appears in container listings. It appears once it is starting, unless it
+/// was rejected, and disappears once it has exited and is marked for removal.
 fn is_shown(desired: TaskState, state: TaskState) -> bool {
     let is_removed = desired == TaskState::Remove && state.is_terminal();
     state >= TaskState::Starting && state != TaskState::Rejected && !is_removed
 }
 
-/// With the labels that Swarm and Compose put on containers, for those who look for them by these.
+/// Adds the labels that Swarm and Compose set on containers, for tools that filter by them.
 fn labels(task: &Task, mut labels: BTreeMap<String, String>) -> BTreeMap<String, String> {
     let stack = labels.get("com.docker.stack.namespace").cloned().unwrap_or_default();
     let in_stack = task.service_name.strip_prefix(&stack).and_then(|rest| rest.strip_prefix('_'));
@@ -160,7 +163,7 @@ fn labels(task: &Task, mut labels: BTreeMap<String, String>) -> BTreeMap<String,
     labels
 }
 
-/// None for a task that has no container yet, or none any more.
+/// Returns the summary of a task's container, or `None` if the task has no container.
 fn task_summary(node: &Node, task: &Task) -> Option<ContainerSummary> {
     let status = node.statuses.status(&task.id)?;
     if !is_shown(task.desired_state(), status.state()) {
@@ -205,7 +208,7 @@ fn task_summary(node: &Node, task: &Task) -> Option<ContainerSummary> {
     })
 }
 
-/// Fills in the sizes, where its files are still there and somebody waits for them.
+/// Fills in a container's disk usage, unless its files are gone or the client has disconnected.
 pub(super) async fn add_size(node: &Node, summary: &mut ContainerSummary, caller: &Caller) {
     if caller.is_gone() {
         return;
@@ -257,7 +260,8 @@ pub(super) fn inspect_single(singles: &Singles, single: &Single) -> InspectConta
     }
 }
 
-/// One of the networks that every node has itself, with the single containers that run on it.
+/// Describes a built-in network (`bridge`, `host` or `none`) and the standalone containers running
+/// on it.
 pub(super) fn node_network(singles: &Singles, name: &str) -> Option<GetNetworkResponse> {
     let own = singles.node().fabric.network();
     let spec = NetworkSpec { name: name.to_owned(), ..NetworkSpec::default() };
@@ -290,7 +294,7 @@ pub(super) fn node_network(singles: &Singles, name: &str) -> Option<GetNetworkRe
     Some(GetNetworkResponse { held: held.collect(), network: Some(network) })
 }
 
-/// Without the prefix length.
+/// Strips the prefix length from an address.
 fn bare(address: &str) -> String {
     address.split('/').next().unwrap_or_default().to_owned()
 }
@@ -317,7 +321,7 @@ fn network_info(place: &Attached) -> ContainerNetworkInfo {
 
 pub(super) async fn inspect_task(node: &Node, task: &Task) -> InspectContainerResponse {
     let mut task = task.clone();
-    // With a placeholder that means nothing it never had a container: shown as written.
+    // A task with an invalid template never had a container, so show its spec unexpanded.
     let _ = task::fill_in(node, &mut task);
     let mut summary = task_summary(node, &task);
     let spec = task.spec.clone().unwrap_or_default().container.unwrap_or_default();
@@ -367,14 +371,14 @@ pub(super) async fn inspect_task(node: &Node, task: &Task) -> InspectContainerRe
     }
 }
 
-/// As they are in the container, with the volumes that its image asks for.
+/// Returns a container's effective mounts, including the volumes that its image declares.
 fn mounts(
     node: &Node,
     id: &str,
     spec: &ContainerSpec,
     image: &ImageConfiguration,
 ) -> Vec<ContainerMountInfo> {
-    // What can't be mounted was refused before there was a container.
+    // Invalid mounts were rejected before the container was created.
     let mounts = container::wanted(spec, image).unwrap_or_default().into_iter();
     let shown = mounts.map(|mount| {
         let name = container::volume(&node.volumes, id, &mount);
@@ -404,7 +408,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tasks_container_has_the_labels_of_swarm_and_compose() {
+    fn adds_swarm_and_compose_labels() {
         let task = Task {
             id: "t1".to_owned(),
             service_name: "app_web".to_owned(),
@@ -420,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_is_seen_from_its_start_until_it_is_removed() {
+    fn lists_task_from_start_until_removal() {
         use TaskState::{
             Complete, Failed, Preparing, Rejected, Remove, Running, Shutdown, Starting,
         };
@@ -434,7 +438,7 @@ mod tests {
             (Remove, Shutdown, false),
             (Remove, Failed, false),
         ] {
-            assert_eq!(is_shown(desired, state), expected, "{state}, to be {desired}");
+            assert_eq!(is_shown(desired, state), expected, "state {state}, desired {desired}");
         }
     }
 }

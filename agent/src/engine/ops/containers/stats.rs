@@ -1,4 +1,4 @@
-//! What containers use, once or every second.
+//! Container resource usage, sampled once or every second.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,7 +15,7 @@ use crate::engine::standalone::Singles;
 
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// CPU time when it was last looked at.
+/// Time and CPU usage of the previous sample, by container ID.
 type Seen = BTreeMap<String, (Instant, u64)>;
 
 pub(super) fn stream(
@@ -31,7 +31,7 @@ pub(super) fn stream(
         let mut seen = Seen::new();
         look(&singles, &chosen, &mut seen).await;
         loop {
-            // A share of time needs two looks.
+            // The CPU percentage needs two samples.
             tokio::time::sleep(PERIOD).await;
             let containers = look(&singles, &chosen, &mut seen).await;
             yield Ok(ContainerStatsResponse { containers });
@@ -99,7 +99,8 @@ fn host_memory() -> u64 {
     kilobytes.unwrap_or(0) * 1024
 }
 
-/// Bytes received and sent by all interfaces of a process but the loopback; 0: of none.
+/// Returns the bytes received and sent on a process's non-loopback interfaces. Returns zeros for
+/// PID 0.
 fn network(pid: u32) -> (u64, u64) {
     let text = fs::read_to_string(format!("/proc/{pid}/net/dev")).unwrap_or_default();
     let interfaces = text.lines().filter_map(|line| line.split_once(':'));

@@ -21,7 +21,7 @@ use super::{ContainerOps, Target};
 use crate::engine::ops::{OpError, OpStream};
 use crate::engine::standalone::Singles;
 
-/// How often a log that is followed is looked at.
+/// Polling interval when following a log.
 const POLL: Duration = Duration::from_millis(50);
 
 fn response(part: Part) -> Result<AttachResponse, OpError> {
@@ -51,7 +51,7 @@ pub(super) async fn logs(
     };
     let id = target.id().to_owned();
     let path = node.log_path(&id);
-    // All of it may have to be read for its last lines.
+    // Finding the last lines may require reading the whole log.
     let reader = tokio::task::spawn_blocking(move || LogReader::open(&path, query)).await?;
     let mut reader = reader.map_err(|error| OpError::LogRead { error })?;
     let runs = {
@@ -65,7 +65,7 @@ pub(super) async fn logs(
     let place = |[lines, bytes]: [u64; 2]| shoal_proto::v1::StreamPlace { lines, bytes };
     Ok(Box::pin(async_stream::stream! {
         loop {
-            // Asked first: what is written before the end is read after it.
+            // Check before reading, so that output written just before the exit is not missed.
             let over = !request.follow || !runs();
             loop {
                 match reader.next_ready() {
@@ -105,8 +105,8 @@ pub(super) async fn logs(
     }))
 }
 
-/// Both directions, until either end is over. `first` says that it has begun; `settled` is done before the client hears
-/// of the end, with the exit code.
+/// Relays console I/O until either side closes. `first` is sent as the initial response. `settled`
+/// runs with the exit code before the client is notified of the exit.
 fn carry<F: Future<Output = ()> + Send + 'static>(
     first: Option<Part>,
     reader: ConsoleReader,
@@ -114,7 +114,7 @@ fn carry<F: Future<Output = ()> + Send + 'static>(
     input: impl Stream<Item = ConsoleInput> + Send + 'static,
     settled: impl FnOnce(i32) -> F + Send + 'static,
 ) -> OpStream<AttachResponse> {
-    // It ends with the stream, also when the client is gone and nobody polls that any more.
+    // Dropping the stream aborts the input task, even if the stream is no longer polled.
     let mut sends = JoinSet::new();
     sends.spawn(send(writer, Box::pin(input)));
     Box::pin(async_stream::stream! {
@@ -148,7 +148,8 @@ async fn send(
             return;
         }
     }
-    // It has no more to say, and listens still. Kept open until the output ends.
+    // The client has finished sending but is still reading. Keep the writer open until the output
+    // ends.
     std::future::pending::<()>().await;
 }
 
@@ -163,7 +164,7 @@ pub(super) async fn attach(
 ) -> Result<OpStream<AttachResponse>, OpError> {
     let first = parts.next().await.transpose()?.and_then(|first| first.part);
     let Some(AttachPart::Header(header)) = first else {
-        return Err(OpError::Invalid("an attach begins with its header".to_owned()));
+        return Err(OpError::Invalid("the first attach message must be a header".to_owned()));
     };
     let target = api.target(&header.container)?;
     if let Target::Single(single) = &target {
@@ -213,7 +214,7 @@ pub(super) async fn exec(
 ) -> Result<OpStream<AttachResponse>, OpError> {
     let first = parts.next().await.transpose()?.and_then(|first| first.part);
     let Some(ExecPart::Header(header)) = first else {
-        return Err(OpError::Invalid("an exec begins with its header".to_owned()));
+        return Err(OpError::Invalid("the first exec message must be a header".to_owned()));
     };
     let target = api.target(&header.container)?;
     if header.command.is_empty() {

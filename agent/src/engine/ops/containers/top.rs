@@ -9,12 +9,13 @@ use shoal_proto::v1::Process;
 
 use crate::host::user;
 
-/// The kernel counts in hundredths of a second in /proc (USER_HZ, proc(5)).
+/// Clock ticks per second in /proc (USER_HZ, proc(5)).
 const TICKS: u64 = 100;
 
-/// Of a command; ps(1) cuts them too.
+/// Maximum length of one command line in bytes. ps(1) also truncates them.
 const LONGEST: u64 = 4096;
-/// Of all commands together: a container decides how many there are, and how long. Then come names alone.
+/// Maximum total size of all command lines in bytes, since the container controls them. Further
+/// processes show only their names.
 const ROOM: usize = 1 << 20;
 
 pub(super) fn processes(pids: &[i32]) -> Vec<Process> {
@@ -22,12 +23,12 @@ pub(super) fn processes(pids: &[i32]) -> Vec<Process> {
     pids.iter().filter_map(|pid| process(*pid, boot, &mut room)).collect()
 }
 
-/// None for one that has ended meanwhile.
+/// Reads a process's details from /proc. Returns `None` if it has exited.
 fn process(pid: i32, boot: u64, room: &mut usize) -> Option<Process> {
     let folder = format!("/proc/{pid}");
     let stat = fs::read(format!("{folder}/stat")).ok()?;
     let stat = String::from_utf8_lossy(&stat);
-    // The name may hold anything, a closing parenthesis too.
+    // The name may contain any character, including a closing parenthesis.
     let (head, rest) = stat.rsplit_once(')')?;
     let name = head.split_once('(')?.1;
     let fields: Vec<&str> = rest.split_whitespace().collect();
@@ -39,7 +40,7 @@ fn process(pid: i32, boot: u64, room: &mut usize) -> Option<Process> {
     if *room > 0
         && let Ok(file) = fs::File::open(format!("{folder}/cmdline"))
     {
-        // One that ends meanwhile has none.
+        // The process may have exited.
         let _ = file.take(LONGEST).read_to_end(&mut command);
         *room = room.saturating_sub(command.len());
     }
@@ -50,7 +51,7 @@ fn process(pid: i32, boot: u64, room: &mut usize) -> Option<Process> {
     let uid = fs::metadata(&folder).map(|found| found.uid()).unwrap_or_default();
     let share = cpu * 1000 / TICKS / (now.saturating_sub(started)).max(1);
     Some(Process {
-        // As `docker top` shows.
+        // Use the host's user name, as `docker top` does.
         user: user::name(uid),
         pid,
         parent: number(1)? as i32,
@@ -68,7 +69,7 @@ fn boot_time() -> u64 {
     line.and_then(|time| time.trim().parse().ok()).unwrap_or(0)
 }
 
-/// `pts/0`, or `?` for none.
+/// Formats a TTY device number, such as `pts/0`, or `?` if there is none.
 fn terminal(number: u64) -> String {
     let (major, minor) = ((number >> 8) & 0xfff, (number & 0xff) | ((number >> 12) & 0xfff00));
     match major {

@@ -1,4 +1,4 @@
-//! Archives that callers give: a file of theirs is read where it is, anything else is sent.
+//! Archive input from clients. A local file is read directly, and anything else is streamed.
 
 use crate::engine::Caller;
 use crate::engine::ops::OpError;
@@ -17,17 +17,20 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio_stream::{Stream, StreamExt};
 use tokio_util::io::StreamReader;
 
-/// An archive, read as long as its caller is there: a part of one can be a whole one.
+/// A client's archive. Reads fail once the client disconnects, because a truncated archive can look
+/// complete.
 pub(super) struct Given {
     archive: Box<dyn AsyncRead + Send + Unpin>,
     caller: Caller,
 }
 
 impl Given {
-    /// What comes by these parts from that process.
+    /// Opens the archive that `parts` refers to or contains. `process` is the client's PID.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION`: the file is not seen from here, and has to be sent.
+    ///
+    /// Returns `FAILED_PRECONDITION` if the agent cannot open the client's file. The client must
+    /// then stream it.
     pub(super) async fn new(
         caller: Caller,
         process: Option<i32>,
@@ -35,8 +38,8 @@ impl Given {
     ) -> Result<Self, OpError> {
         let archive: Box<dyn AsyncRead + Send + Unpin> = match parts.next().await.transpose()? {
             Some(ArchivePart { part: Some(Part::File(held)) }) => {
-                let why = format!("{} can't be read where it is; send what is in it", held.path);
-                // What it is on may not answer.
+                let why = format!("cannot read {} directly; stream its contents instead", held.path);
+                // Opening can block on an unresponsive filesystem.
                 let opened = tokio::task::spawn_blocking(move || open(&held, process?)).await;
                 let opened = opened.ok().flatten();
                 Box::new(opened.ok_or_else(|| OpError::Conflict(why))?)
@@ -50,11 +53,11 @@ impl Given {
     }
 }
 
-/// The file that a process holds open, if it is that one.
+/// Opens a client's file through /proc and verifies its device and inode.
 fn open(held: &HeldFile, process: i32) -> Option<File> {
     let place = format!("/proc/{process}/fd/{}", held.descriptor);
     let file = shoal_files::regular_at(Path::new(&place)).ok()??;
-    // Another process may have come to his number, or he may have closed it.
+    // The PID or the descriptor may have been reused.
     let found = file.metadata().ok()?;
     ((found.dev(), found.ino()) == (held.device, held.inode)).then(|| File::from_std(file))
 }

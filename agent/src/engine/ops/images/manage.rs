@@ -1,4 +1,4 @@
-//! What people do with the images that are here.
+//! Local image operations: remove, tag, inspect, prune, save, load and verify.
 
 use std::io::{self, Write};
 use std::str::FromStr;
@@ -17,13 +17,14 @@ use crate::engine::ops::{OpError, OpStream};
 use crate::engine::standalone::Singles;
 use crate::engine::{Caller, task};
 
-/// Says who uses an image by the names that people know.
+/// Removes an image. If it is in use, the error lists the containers by name.
 pub(super) async fn remove(
     singles: &Singles,
     request: v1::RemoveImageRequest,
 ) -> Result<Removed, OpError> {
     let images = &singles.node().images;
-    // Single containers have a copy of their image's settings: its volumes, health check and stop signal. Tasks have none.
+    // Never force-remove a task's image. Only standalone containers keep a copy of its volumes,
+    // health check and stop signal.
     let tasks = task::all(singles.node()).into_iter().map(|task| task.id).collect();
     let removed = images.remove_sparing(&request.image, request.force, tasks).await;
     removed.map_err(|error| {
@@ -96,14 +97,14 @@ pub(super) fn save(node: &Node, names: Vec<String>) -> OpStream<ImageArchive> {
     let (images, output) = (node.images.clone(), Chunks(sender.clone()));
     tokio::spawn(async move {
         if let Err(error) = images.save(&names, output).await {
-            // Gone meanwhile: nobody to tell.
+            // The client may have disconnected.
             let _ = sender.send(Err(error.into())).await;
         }
     });
     Box::pin(ReceiverStream::new(stream))
 }
 
-/// The writing end of a stream, for a thread of its own.
+/// Blocking writer that sends chunks to a response stream.
 struct Chunks(mpsc::Sender<Result<ImageArchive, OpError>>);
 
 impl Write for Chunks {
@@ -126,7 +127,7 @@ pub(super) async fn load(
     let archive = Given::new(caller.clone(), process, request).await?;
     let loaded = tokio::select! {
         loaded = node.images.load(archive) => loaded?,
-        () = caller.gone() => return Err(OpError::Cancelled("nobody waits for the images any more".to_owned())),
+        () = caller.gone() => return Err(OpError::Cancelled("load canceled: the client disconnected".to_owned())),
     };
     let image = |one: shoal_image::Loaded| v1::LoadedImage {
         id: one.id.to_string(),

@@ -1,4 +1,4 @@
-//! The network that a node's assignments ask for.
+//! Derives the desired network state from a node's assignments.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -16,8 +16,8 @@ use crate::engine::container::{self, etc_files};
 use crate::engine::node::port;
 
 impl Assigned {
-    /// What the network should be for it, with the tasks' host names, the ports that the node has given them, and
-    /// the addresses of other nodes' hosts.
+    /// Returns the desired network state. The callbacks supply task hostnames, node-allocated ports
+    /// and peer addresses.
     pub(crate) fn network(
         &self,
         own: &str,
@@ -38,7 +38,8 @@ impl Assigned {
             .flat_map(|(service, endpoints)| self.alone(service, endpoints, own, &given));
         net::Desired {
             networks: self.networks.values().filter_map(network).collect(),
-            // The services last: an address is called after the last that has it.
+            // Put the real services last, because the last entry for an address determines its
+            // reverse DNS name.
             services: alone
                 .chain(services.map(|(service, endpoints)| self.service(service, endpoints, own)))
                 .collect(),
@@ -49,7 +50,7 @@ impl Assigned {
         }
     }
 
-    /// The endpoints of each service that take connections, in the order of their slots.
+    /// Returns each service's ready endpoints, ordered by slot.
     fn by_service(&self) -> BTreeMap<&str, Vec<&Endpoint>> {
         let mut services: BTreeMap<&str, Vec<&Endpoint>> = BTreeMap::new();
         for endpoint in self.endpoints.values().filter(|endpoint| endpoint.takes_connections) {
@@ -59,13 +60,13 @@ impl Assigned {
         services
     }
 
-    /// All that tasks and single containers have of networks.
+    /// Iterates over the network attachments of all tasks and standalone containers.
     fn held(&self) -> impl Iterator<Item = &NetworkAttachment> {
         let tasks = self.endpoints.values().flat_map(|endpoint| &endpoint.networks);
         tasks.chain(self.containers.values().flat_map(|one| &one.networks))
     }
 
-    /// Single containers of other nodes that run.
+    /// Returns the running standalone containers on other nodes.
     fn elsewhere(&self, own: &str) -> Vec<net::Container> {
         let others = self.containers.values().filter(|one| one.node_id != own && one.running);
         let container = |one: &Container| net::Container {
@@ -79,7 +80,7 @@ impl Assigned {
         others.map(container).collect()
     }
 
-    /// The other nodes, and the way to the containers there.
+    /// Returns the overlay peers and the routes to their containers.
     fn overlay(
         &self,
         own: &str,
@@ -87,7 +88,7 @@ impl Assigned {
         find: impl Fn(&str) -> Option<Ipv4Addr>,
     ) -> net::Overlay {
         let place = |peer: &Peer| Some((peer.node_id.clone(), find(&peer.address)?));
-        // Another agent's containers on this host are reached as the host's own.
+        // Containers of another agent on this host are reached through local routes.
         let elsewhere = |(_, outer): &(String, Ipv4Addr)| *outer != address;
         let nodes: BTreeMap<String, Ipv4Addr> =
             self.peers.values().filter_map(place).filter(elsewhere).collect();
@@ -106,7 +107,8 @@ impl Assigned {
         net::Overlay { own: address, peers: peers.collect(), routes }
     }
 
-    /// The first with a way out of the highest priority, as its interfaces have it.
+    /// Returns the network with the default route: the first non-internal one with the highest
+    /// gateway priority.
     fn way_out(
         &self,
         held: &[NetworkAttachment],
@@ -122,11 +124,12 @@ impl Assigned {
             interface.map_or(0, |interface| interface.gateway_priority)
         };
         let fit = held.iter().map(|held| &held.network_id).filter(|id| !is_internal(id));
-        // Of equals the last would be taken.
+        // Reverse, because `max_by_key` returns the last of equal elements.
         fit.rev().max_by_key(|id| priority(id)).cloned()
     }
 
-    /// Each task of the node that was given ports, as a service by itself: they lead to no other.
+    /// Returns one pseudo-service per local task with node-allocated ports, so that they forward
+    /// only to that task.
     fn alone(
         &self,
         service: &ServiceFrontend,
@@ -141,7 +144,7 @@ impl Assigned {
             if ports.is_empty() || self.overtaken(own, task, &ports).is_some() {
                 return None;
             }
-            // One that its container has in any case.
+            // Use a name that the container already has, so that no new DNS name appears.
             let name = format!("{}.{}.{}", task.service_name, task.slot, task.id);
             Some(net::Service {
                 id: task.id.clone(),
@@ -155,8 +158,8 @@ impl Assigned {
         here.filter_map(alone).collect()
     }
 
-    /// Says who has a port by now that the node had given to a task: a service that was published
-    /// before the managers knew of that.
+    /// Describes a conflict between a task's node-allocated ports and a service that published one
+    /// of them before the managers knew of the allocation.
     pub(crate) fn overtaken(&self, own: &str, task: &Task, given: &[PortSpec]) -> Option<String> {
         let mut others =
             self.frontends.values().filter(|service| service.service_id != task.service_id);
@@ -172,7 +175,7 @@ impl Assigned {
             let port = open.find(|port| given.iter().any(|given| given.meets(port)))?;
             let (number, protocol, name) = (port.published_port, port.protocol(), &service.name);
             Some(format!(
-                "port {number}/{protocol}, which the node had picked, is published by service {name}"
+                "automatically allocated port {number}/{protocol} is published by service {name}"
             ))
         })
     }
@@ -218,20 +221,19 @@ impl Assigned {
     }
 }
 
-/// The address in `10.1.2.3/24`.
+/// Parses the address from CIDR notation such as `10.1.2.3/24`.
 fn address(text: &str) -> Option<Ipv4Addr> {
     text.parse::<Ipv4Net>().ok().map(|net| net.addr())
 }
 
-/// Whether a name could be one of the rest of the world: it has parts, and the last is no number, as those of tasks
-/// are.
+/// Returns whether a name could be an external domain: it has several labels, and the last is not a
+/// number as in task names.
 fn is_of_world(name: &str) -> bool {
     let last = name.trim_end_matches('.').rsplit_once('.').map(|(_, last)| last);
     last.is_some_and(|last| !last.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
-/// What another node's single container is called: whoever has that node gives the names, and is to take none from
-/// the rest of the world.
+/// Drops aliases that look like external domains, so that a compromised node cannot hijack them.
 fn of_networks(mut attachment: net::Attachment) -> net::Attachment {
     attachment.aliases.retain(|name| !is_of_world(name));
     attachment
@@ -242,7 +244,7 @@ fn attachment(held: &NetworkAttachment) -> Option<net::Attachment> {
     Some(net::Attachment { network, address: address(&held.address)?, aliases })
 }
 
-/// None for one that has no addresses yet.
+/// Converts a network for the engine. Returns `None` if it has no subnet yet.
 pub(crate) fn network(network: &Network) -> Option<net::Network> {
     let spec = network.spec.clone().unwrap_or_default();
     Some(net::Network {
@@ -256,19 +258,19 @@ pub(crate) fn network(network: &Network) -> Option<net::Network> {
     })
 }
 
-/// The MTU that it asks for.
+/// Returns a network's configured MTU, if any.
 pub(crate) fn asked_mtu(network: &Network) -> Option<u32> {
     network.spec.as_ref().map(|spec| spec.mtu).filter(|mtu| *mtu != 0)
 }
 
-/// An interface's MTU: what its network asks for, or less where the way between the nodes takes less.
+/// Returns an interface's MTU: the lower of the network's configured MTU and the overlay MTU.
 pub(crate) fn mtu(asked: Option<u32>, way: Option<u32>) -> Option<u32> {
     asked.into_iter().chain(way).min()
 }
 
 fn container(task: &Task, hostname: String) -> net::Container {
     let name = format!("{}.{}", task.service_name, task.slot);
-    // Aliases are the service's.
+    // Aliases belong to the service, not to its tasks.
     let attachments = task.networks.iter().filter_map(attachment);
     let attachments = attachments.map(|one| net::Attachment { aliases: Vec::new(), ..one });
     let spec = task.spec.as_ref().and_then(|spec| spec.container.as_ref());
@@ -283,8 +285,7 @@ fn container(task: &Task, hostname: String) -> net::Container {
     }
 }
 
-/// The host name that a task's container has: its own as written, or the beginning of its id as in
-/// Docker.
+/// Returns a task's hostname: the configured one, or its short ID as in Docker.
 pub(crate) fn hostname(task: &Task) -> String {
     match task.spec.as_ref().and_then(|spec| spec.container.as_ref()) {
         Some(spec) => container::hostname(&task.id, spec),

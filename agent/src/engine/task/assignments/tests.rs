@@ -19,7 +19,7 @@ fn payload(id: &str, data: &str) -> Change {
 }
 
 #[test]
-fn data_of_secrets_are_not_in_what_is_kept_on_disk() {
+fn saved_assignments_omit_secret_data() {
     let mut assigned = Assigned::default();
     assigned.take(told(true, [payload("a", "hush"), payload("b", "quiet")]));
     let handed = |assigned: &mut Assigned, is_kept: bool| {
@@ -38,12 +38,12 @@ fn data_of_secrets_are_not_in_what_is_kept_on_disk() {
     };
     let kept = assigned.to_message();
     assert!(kept.changes.len() == 2 && kept.changes.iter().all(is_without), "{kept:?}");
-    assert_eq!(handed(&mut assigned, true), data, "there was no room before");
+    assert_eq!(handed(&mut assigned, true), data, "failed payloads are retried");
     assert!(handed(&mut assigned, true).is_empty(), "once");
     let kept = assigned.to_message();
     assert!(kept.changes.len() == 2 && kept.changes.iter().all(is_without), "{kept:?}");
 
-    // An agent that starts anew goes on from there.
+    // A restarted agent resumes from the saved message.
     let mut anew = Assigned::default();
     anew.take(kept);
     assert_eq!(anew.payloads(), BTreeSet::from(["a", "b"]));
@@ -55,7 +55,7 @@ fn data_of_secrets_are_not_in_what_is_kept_on_disk() {
 }
 
 #[test]
-fn an_interface_takes_what_its_network_asks_for_and_no_more_than_the_way() {
+fn mtu_is_minimum_of_network_and_overlay() {
     for (asked, way, expected) in [
         (None, None, None),
         (None, Some(1450), Some(1450)),
@@ -73,7 +73,7 @@ fn an_interface_takes_what_its_network_asks_for_and_no_more_than_the_way() {
 }
 
 #[test]
-fn servers_of_a_task_are_asked_for_its_container() {
+fn passes_task_dns_servers_to_engine() {
     let dns = vec!["192.0.2.53".to_owned()];
     let task = Task {
         id: "t".to_owned(),
@@ -90,7 +90,7 @@ fn servers_of_a_task_are_asked_for_its_container() {
 }
 
 #[test]
-fn a_container_is_found_by_the_host_name_that_it_has() {
+fn registers_expanded_hostname() {
     let container =
         ContainerSpec { hostname: "web-{{.Task.Slot}}".to_owned(), ..ContainerSpec::default() };
     let task = Task {
@@ -108,7 +108,7 @@ fn a_container_is_found_by_the_host_name_that_it_has() {
 }
 
 #[test]
-fn no_other_node_gives_a_container_a_name_of_the_worlds() {
+fn drops_external_names_of_remote_containers() {
     let container = |node: &str| {
         Change::Container(Container {
             id: format!("of-{node}"),
@@ -137,7 +137,7 @@ fn host_port(published: u32) -> PortSpec {
     port
 }
 
-/// A service `web` with two tasks on this node and one elsewhere, each with an address.
+/// Returns the assignments for a service `web` with two local tasks and one remote task.
 fn web(ports: Vec<PortSpec>) -> [Change; 6] {
     let held = |host: u8| NetworkAttachment {
         network_id: "net".to_owned(),
@@ -170,7 +170,7 @@ fn web(ports: Vec<PortSpec>) -> [Change; 6] {
 }
 
 #[test]
-fn a_task_that_is_over_has_no_place_on_its_network() {
+fn omits_finished_tasks_from_network() {
     let mut assigned = Assigned::default();
     assigned.take(told(true, web(Vec::new())));
     let here = |assigned: &Assigned| -> Vec<String> {
@@ -186,7 +186,7 @@ fn a_task_that_is_over_has_no_place_on_its_network() {
 }
 
 #[test]
-fn a_port_that_the_node_has_given_leads_to_that_task_alone() {
+fn allocated_port_forwards_only_to_its_task() {
     let mut assigned = Assigned::default();
     assigned.take(told(true, web(vec![host_port(9090), host_port(0)])));
     let given = |task: &str| match task {
@@ -209,9 +209,9 @@ fn a_port_that_the_node_has_given_leads_to_that_task_alone() {
     let desired = network(&assigned);
     let expected = [(32_768, of(&["a"])), (32_769, of(&["b"])), (9090, of(&["a", "b"]))];
     assert_eq!(leads(&desired), expected);
-    assert_eq!(desired.services.last().unwrap().name, "web", "names of addresses are its own");
+    assert_eq!(desired.services.last().unwrap().name, "web", "the service must come last for reverse DNS");
 
-    // Another service is published there, before the managers knew of the pick.
+    // Another service publishes the port before the managers learn of the allocation.
     let ingress = PortSpec { mode: PublishMode::Ingress.into(), ..host_port(32_769) };
     let other = ServiceFrontend {
         service_id: "o".to_owned(),
@@ -224,7 +224,7 @@ fn a_port_that_the_node_has_given_leads_to_that_task_alone() {
     assert_eq!(overtaken("a"), None);
     assert_eq!(
         overtaken("b").unwrap(),
-        "port 32769/tcp, which the node had picked, is published by service other"
+        "automatically allocated port 32769/tcp is published by service other"
     );
     let leads = leads(&network(&assigned));
     assert!(leads.contains(&(32_769, vec![])) && !leads.contains(&(32_769, of(&["b"]))));

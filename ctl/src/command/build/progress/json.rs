@@ -1,4 +1,4 @@
-//! Progress for programs, one JSON object a line.
+//! Machine-readable progress, with one JSON object per line.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -12,7 +12,7 @@ use shoal_proto::v1::{BuildProgress, BuildStep};
 
 use crate::ui::time;
 
-/// The agent's words, with the build that they are about where there are several.
+/// Converts an agent event to JSON, adding the build's name if it has one.
 pub(super) fn own(build: &str, news: &Progress) -> Value {
     let mut value = json::value(&BuildProgress { progress: Some(news.clone()) });
     if let (Value::Object(fields), false) = (&mut value, build.is_empty()) {
@@ -21,7 +21,8 @@ pub(super) fn own(build: &str, news: &Progress) -> Value {
     value
 }
 
-/// As BuildKit has it (moby/buildkit, `client.SolveStatus`); nothing for what that has no words for.
+/// Converts an event to BuildKit's format (moby/buildkit, `client.SolveStatus`). Returns `None` if
+/// it has no equivalent.
 pub(super) fn of_buildkit(build: &str, news: &Progress, now: &Timestamp) -> Option<Value> {
     let now = time::rfc3339(now);
     Some(match news {
@@ -72,7 +73,7 @@ fn time(stamp: Option<&Timestamp>) -> Value {
     stamp.map(time::rfc3339).into()
 }
 
-/// Steps go by digests there.
+/// Returns a synthetic digest, which is how BuildKit identifies a step.
 fn vertex(build: &str, step: u32) -> String {
     format!("sha256:{:x}", Sha256::digest(format!("{build}/{step}")))
 }

@@ -1,4 +1,4 @@
-//! Progress in lines, each with the number of its step: for pipes and files.
+//! Line-based progress for pipes and files. Each line starts with its step number.
 
 use std::time::SystemTime;
 
@@ -8,7 +8,8 @@ use shoal_proto::v1::build_step::State;
 use super::seconds;
 use super::steps::Steps;
 
-/// What there is to print of some news. In the form of BuildKit's, but for the blank lines between.
+/// Applies a progress event and returns the lines to print, in BuildKit's plain format without the
+/// blank lines.
 pub(super) fn lines(
     steps: &mut Steps,
     begun: &mut Vec<bool>,

@@ -1,4 +1,4 @@
-//! What is known of the steps of one build, or of several at once.
+//! Tracks the state and output of the steps of one or more builds.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, SystemTime};
@@ -10,18 +10,18 @@ use shoal_proto::v1::{BuildLog, BuildStep};
 
 use crate::ui::output::{self, harmless};
 
-/// Lines of a step's output that are remembered.
+/// Number of recent output lines kept per step.
 const REMEMBERED: usize = 6;
-/// Bytes of a line that has no end.
+/// Size in bytes above which an unterminated line is flushed.
 const LONGEST: usize = 16 << 10;
 
-/// Which build, and its number of the step.
+/// Build index and step number.
 type Key = (usize, u32);
 
-/// In the order in which they have begun.
+/// The steps of all builds, in start order.
 #[derive(Debug, Default)]
 pub(super) struct Steps {
-    /// What builds are called; one alone has no name.
+    /// Build names. A lone build has an empty name.
     pub(super) names: Vec<String>,
     pub(super) all: Vec<Step>,
     numbers: BTreeMap<Key, usize>,
@@ -36,9 +36,9 @@ pub(super) struct Step {
     pub(super) error: String,
     current: u64,
     total: u64,
-    /// Its last lines.
+    /// Most recent output lines.
     pub(super) lines: VecDeque<String>,
-    /// Of standard output and error, what has no end yet.
+    /// Unterminated last lines of stdout and stderr.
     unfinished: [Vec<u8>; 2],
 }
 
@@ -47,13 +47,13 @@ impl Step {
         !matches!(self.state, State::Unspecified | State::Running)
     }
 
-    /// How long it has taken by then.
+    /// Returns the step's elapsed time as of `now`.
     pub(super) fn time(&self, now: SystemTime) -> Duration {
         let end = self.ended.unwrap_or(now);
         self.started.and_then(|start| end.duration_since(start).ok()).unwrap_or_default()
     }
 
-    /// How much it has read or downloaded: `1.5MiB`, `1.5MiB of 3MiB`.
+    /// Formats the bytes read or downloaded, such as `1.5MiB` or `1.5MiB of 3MiB`.
     pub(super) fn amount(&self) -> Option<String> {
         let current = ByteSize(self.current);
         match (self.current, self.total) {
@@ -85,14 +85,14 @@ impl Steps {
         index
     }
 
-    /// Takes over what has become of a step. Returns which one it is, and the lines that have no end of their own
-    /// when it is over.
+    /// Applies a step update. Returns the step's index and, once it has finished, any unterminated
+    /// output lines.
     pub(super) fn update(&mut self, build: usize, told: &BuildStep) -> (usize, Vec<String>) {
         let index = self.index((build, told.number));
         let name = self.name(build, &told.name);
         let step = &mut self.all[index];
         (step.name, step.state) = (name, told.state());
-        // The rest comes with the end of the build.
+        // The full error is printed when the build finishes.
         step.error = harmless(told.error.lines().next().unwrap_or_default());
         (step.current, step.total) = (told.current_bytes, told.total_bytes);
         step.started = told.started_at.as_ref().map(system_time);
@@ -106,7 +106,7 @@ impl Steps {
         (index, rest)
     }
 
-    /// Takes over output. Returns whose it is, and the lines that are whole by now.
+    /// Appends step output. Returns the step's index and the newly completed lines.
     pub(super) fn log(&mut self, build: usize, log: &BuildLog) -> (usize, Vec<String>) {
         let index = self.index((build, log.step));
         let step = &mut self.all[index];
@@ -124,7 +124,7 @@ impl Steps {
         (index, lines)
     }
 
-    /// With the build's own: `[web 2/5] RUN make`.
+    /// Prefixes a step name with its build's name, as in `[web 2/5] RUN make`.
     fn name(&self, build: usize, name: &str) -> String {
         let own = self.names.get(build).map(String::as_str).unwrap_or_default();
         harmless(match (own, name.strip_prefix('[')) {
@@ -134,7 +134,7 @@ impl Steps {
         })
     }
 
-    /// Those that have failed by themselves.
+    /// Returns the steps that failed, excluding canceled steps.
     pub(super) fn failed(&self) -> impl Iterator<Item = &Step> {
         self.all.iter().filter(|step| step.state == State::Failed)
     }
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_put_together_from_pieces_and_steer_no_terminal() {
+    fn reassembles_lines_and_strips_control_sequences() {
         let mut steps = Steps::new(vec!["web".to_owned()]);
         let mut log = |data: &[u8], is_stderr| {
             steps.log(0, &BuildLog { step: 3, data: data.to_vec(), is_stderr }).1

@@ -1,4 +1,4 @@
-//! What is shown of one build, in each form.
+//! Tests each progress format against one sample build.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -12,7 +12,7 @@ fn at(seconds: f64) -> SystemTime {
     UNIX_EPOCH + Duration::from_secs_f64(seconds)
 }
 
-/// A step that began at a time, and ended at one unless that is 0.
+/// Creates a step event with start and end times in seconds. An end of 0 means unfinished.
 fn step(number: u32, name: &str, state: State, (start, end): (f64, f64)) -> Progress {
     let stamp = |time| Some(timestamp(at(time)));
     Progress::Step(BuildStep {
@@ -29,13 +29,13 @@ fn log(step: u32, text: &str) -> Progress {
     Progress::Log(BuildLog { step, data: text.into(), is_stderr: false })
 }
 
-/// News, and when they come.
+/// Returns the sample build's events and their arrival times.
 fn story() -> Vec<(f64, Progress)> {
     let failed = step(3, "[build 2/3] RUN make", State::Failed, (1.0, 3.5));
-    let Progress::Step(failed) = failed else { panic!("a step") };
+    let Progress::Step(failed) = failed else { panic!("expected a step") };
     let failed = BuildStep { error: "exit code 2".to_owned(), ..failed };
     let pull = step(1, "[build 1/3] FROM busybox", State::Running, (0.0, 0.0));
-    let Progress::Step(pull) = pull else { panic!("a step") };
+    let Progress::Step(pull) = pull else { panic!("expected a step") };
     let pull = BuildStep { current_bytes: 1 << 20, total_bytes: 3 << 20, ..pull };
     vec![
         (0.0, step(1, "[build 1/3] FROM busybox", State::Running, (0.0, 0.0))),
@@ -61,7 +61,7 @@ fn told(until: usize) -> (Steps, Vec<String>) {
 }
 
 #[test]
-fn in_a_pipe_there_is_a_line_for_whatever_happens() {
+fn plain_prints_one_line_per_event() {
     let expected = "\
 #1 [build 1/3] FROM busybox
 #1 DONE 1.0s
@@ -83,7 +83,7 @@ fn picture(until: usize, time: f64, size: (usize, usize), whole: bool) -> String
 }
 
 #[test]
-fn on_a_terminal_steps_that_run_show_their_last_lines_and_are_folded_then() {
+fn tty_shows_output_only_while_step_runs() {
     let first = "\
 [+] Building 0.5s (0/1)
  => [build 1/3] FROM bus… 1MiB of 3MiB  0.5s
@@ -117,7 +117,7 @@ fn on_a_terminal_steps_that_run_show_their_last_lines_and_are_folded_then() {
 }
 
 #[test]
-fn programs_are_told_as_buildkit_tells_them() {
+fn rawjson_matches_buildkit_format() {
     let now = timestamp(at(2.0));
     let record = |news: &Progress| json::of_buildkit("", news, &now).unwrap();
     let done = record(&step(1, "FROM a", State::Cached, (0.0, 1.0)));

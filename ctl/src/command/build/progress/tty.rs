@@ -1,4 +1,5 @@
-//! Progress on a terminal, drawn anew in its place: steps that run with their last lines, others in one line each.
+//! Terminal progress, redrawn in place. Running steps show their latest output, and finished steps
+//! take one line.
 
 use std::time::{Duration, SystemTime};
 
@@ -9,12 +10,12 @@ use super::seconds;
 use super::steps::{Step, Steps};
 use crate::ui::output::{Painted, Tone};
 
-/// Lines of output that are shown of a step that runs.
+/// Maximum number of output lines shown for a running step.
 const OUTPUT: usize = 6;
-/// What is over sooner is no news.
+/// How long a step must run before its output is shown.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// The picture for a terminal of that size. `whole`: nothing follows, and it may be longer than that.
+/// Renders a frame for the given terminal size. The final frame (`whole`) may exceed the height.
 pub(super) fn picture(
     steps: &Steps,
     started: SystemTime,
@@ -31,7 +32,7 @@ pub(super) fn picture(
     };
     let head = format!("[+] Building {time} ({over}/{}){end}", steps.all.len());
     let mut lines = vec![Painted { tone: Tone::Plain, text: cut(&head, width) }];
-    // The head, and the line that the cursor is in.
+    // Reserve the header line and the cursor line.
     let room = if whole { usize::MAX } else { height.saturating_sub(2).max(1) };
     let shown = shown(&steps.all, room);
     let left = room.saturating_sub(shown.len());
@@ -50,7 +51,7 @@ pub(super) fn picture(
     lines
 }
 
-/// Those that there is room for, in their order: what runs goes before what is over, and of that the last.
+/// Selects up to `room` steps in order, preferring running steps and then the latest finished ones.
 fn shown(all: &[Step], room: usize) -> Vec<&Step> {
     let running = all.iter().filter(|step| !step.is_over()).count().min(room);
     let over = all.len() - all.iter().filter(|step| !step.is_over()).count();

@@ -1,5 +1,7 @@
-//! Makes an archive of what is here. Others may write to it meanwhile, and who copies may be root: a folder whose place
-//! a link has taken leads nowhere, and what they add to a file must not be taken for further entries.
+//! Archives local files for `ctl cp`.
+//!
+//! The caller may be root while other users modify the files. A directory swapped for a symlink
+//! must not be followed, and data appended to a file must not be parsed as additional tar entries.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -17,26 +19,28 @@ pub(super) fn pack(
     follow: bool,
     output: &mut impl Write,
 ) -> anyhow::Result<()> {
-    // With a slash behind it, a link is what it leads to; `..` is a folder with a name of its own.
+    // A trailing slash dereferences a symlink, and `..` takes the name of the directory it resolves
+    // to.
     let is_folder =
         source.as_os_str().as_encoded_bytes().ends_with(b"/") || source.file_name().is_none();
     let how = if follow || contents || is_folder { How::Follow } else { How::KeepLink };
     let find = |path: &Path| Foreign::default().find(path, how);
-    // A descriptor's own name is that of a link.
+    // A file descriptor path is itself a symlink, so resolve it to the real file.
     let place = find(source).and_then(|place| match place.is_descriptor {
         true => find(&place.itself()?.canonicalize()?),
         false => Ok(place),
     });
-    let place = place.with_context(|| format!("can't read {}", source.display()))?;
+    let place = place.with_context(|| format!("cannot read {}", source.display()))?;
     let real = &place.real;
-    // The target takes the first part's place. A link that is followed keeps its name; contents have none, but begin with
-    // the folder that they go into, which is made when it is missing.
+    // The target replaces the first path component. A followed symlink keeps its name. Directory
+    // contents have no prefix but start with an entry for the destination directory, which is
+    // created if missing.
     let name = match source.file_name().or_else(|| real.file_name()) {
         _ if contents => PathBuf::new(),
         Some(name) => PathBuf::from(name),
         None => PathBuf::from("root"),
     };
-    let about = |path: &Path| format!("can't read {}", real.join(path).display());
+    let about = |path: &Path| format!("cannot read {}", real.join(path).display());
     let mut packer = Packer::new(output);
     let top = match place.name.as_os_str() {
         last if !contents && last != "." => {
@@ -73,7 +77,7 @@ mod tests {
 
     use super::*;
 
-    /// Changes something as soon as there are so many bytes of the archive, and the next header comes.
+    /// A writer that runs `change` on the first write after the archive reaches `after` bytes.
     struct Meddler<'a> {
         archive: Vec<u8>,
         after: usize,
@@ -94,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_to_a_file_meanwhile_makes_no_entries() {
+    fn concurrent_writes_cannot_inject_entries() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("data");
         let mut planted = tar::Builder::new(Vec::new());
@@ -125,7 +129,8 @@ mod tests {
                 }
                 let [(name, bytes)] = &files[..] else { panic!("{files:?}") };
                 assert!(name.ends_with("data"));
-                // Of a folder, the header that comes first is its own: the file is read as it is by then.
+                // For a directory source, the change happens at the directory's header, before the
+                // file is read.
                 if source == path {
                     assert_eq!(bytes.len(), 1024);
                     assert!(bytes[..left].iter().all(|byte| *byte == b'a'));
@@ -136,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_above_has_its_own_name() {
+    fn parent_directory_uses_its_real_name() {
         let home = tempfile::tempdir().unwrap();
         fs::create_dir_all(home.path().join("app/sub")).unwrap();
         let mut packed = Vec::new();
@@ -147,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_whose_place_a_link_takes_leads_nowhere() {
+    fn directory_swapped_for_symlink_is_not_followed() {
         let home = tempfile::tempdir().unwrap();
         let at = |path: &str| home.path().join(path);
         for folder in ["app/sub", "outside"] {
@@ -158,7 +163,7 @@ mod tests {
             fs::rename(at("app/sub"), at("old")).unwrap();
             std::os::unix::fs::symlink(at("outside"), at("app/sub")).unwrap();
         };
-        // Behind the header of the folder that it is in.
+        // Swap after the parent directory's header.
         let mut output = Meddler { archive: Vec::new(), after: 512, change: Some(&swap) };
         pack(&at("app"), false, false, &mut output).unwrap();
         assert!(at("old").exists());

@@ -1,6 +1,7 @@
-//! Unpacks what a container has sent. The container's owner is not this machine's: an archive makes what was
-//! asked for and nothing beside it, goes through no link, and leaves nothing that gives rights to whoever
-//! finds it, unless it was asked to keep those.
+//! Extracts untrusted archives received from containers.
+//!
+//! Extraction creates only the requested path and never follows symlinks. Devices and setuid/setgid
+//! bits, which would allow privilege escalation, are dropped unless the user asks to preserve them.
 
 use std::collections::{BTreeSet, HashSet};
 use std::ffi::{OsStr, OsString};
@@ -24,58 +25,60 @@ use crate::host::atomic_file::{self, Part};
 use crate::host::untrusted_path::{Foreign, Found, How};
 use crate::ui::output;
 
-/// Set-user-ID and set-group-ID.
+/// The setuid and setgid mode bits.
 const RAISING: u32 = 0o6000;
-/// Bytes that are read at once.
+/// Size of the read buffer in bytes.
 const PIECE: usize = 256 << 10;
 
-/// Unpacks an archive of one entry, or of a folder's contents.
+/// Extractor for an archive of one path or of a directory's contents.
 #[derive(Debug)]
 pub(in crate::command) struct Unpack {
     top: Folder,
-    /// As people know that.
+    /// Path of `top`, for messages.
     folder: PathBuf,
-    /// It was made for this.
+    /// Whether `top` was created for this extraction.
     is_new: bool,
-    /// What all entries begin with; none: they are a folder's contents.
+    /// Required first component of every entry, or `None` for a directory's contents.
     asked: Option<OsString>,
-    /// Its name here.
+    /// Local name that replaces that first component.
     name: OsString,
-    /// Somebody has typed that name, and the next copy to it would write through a link or to a device there.
+    /// Whether the user specified `name`. If so, it must not become a symlink or device, which the
+    /// next copy would write through.
     is_named: bool,
-    /// A pipe or a device, which takes what is in the one file and stays what it is.
+    /// An existing FIFO or device target, which receives the file's contents instead of being
+    /// replaced.
     special: Option<Found>,
-    /// Owners, all of the modes, and devices, as tar(1) has it for root.
+    /// Whether to preserve owners, all mode bits and devices, as tar(1) does for root.
     keep_all: bool,
 }
 
-/// What was not made as the archive has it.
+/// Devices and mode bits that were dropped during extraction.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct LeftOut {
     devices: BTreeSet<PathBuf>,
-    /// Files that would run as their owner or group.
+    /// Number of files whose setuid or setgid bit was cleared.
     raising: usize,
 }
 
-/// A name in a folder that is open. Whoever owns one of the folders on the way may put a link in the place of the
-/// next, and is not to get what root copies, nor to have it changed for him what that leads to.
+/// A name within an open directory. Using the descriptor prevents the owner of an ancestor from
+/// redirecting root's writes by swapping in a symlink (TOCTOU).
 struct Place {
     folder: Folder,
     name: OsString,
-    /// As people know it.
+    /// Full path, for messages.
     path: PathBuf,
 }
 
 impl Place {
-    /// The name by way of what is open.
+    /// Returns the path through the directory's `/proc/self/fd` entry.
     fn at(&self) -> PathBuf {
         Path::new("/proc/self/fd")
             .join(self.folder.as_fd().as_raw_fd().to_string())
             .join(&self.name)
     }
 
-    /// Without a name it is the folder whose contents these are, and `is_top_new` says whether that was made for them.
-    /// Returns whether it is to be as its entry says.
+    /// Creates a directory and returns whether the entry's metadata applies to it. An empty name
+    /// means the destination itself, and `is_top_new` is whether this extraction created it.
     fn make_folder(&self, entry: &Entry, keep_all: bool, is_top_new: bool) -> io::Result<bool> {
         let is_new = match self.name.is_empty() {
             true => is_top_new,
@@ -90,14 +93,14 @@ impl Place {
             let (uid, gid) = owner(entry);
             fchown(&made, Some(uid), Some(gid))?;
         }
-        // One that was there may hold what is not for everybody.
+        // Keep the mode of an existing directory, which may hold private files.
         if is_new || keep_all {
             fchmod(&made, Mode::from_raw_mode(rights(entry, keep_all)))?;
         }
         Ok(is_new || keep_all)
     }
 
-    /// A pipe or a device; for devices one must be root.
+    /// Creates a FIFO or device node. Devices require root.
     fn make_special(&self, entry: &Entry, keep_all: bool) -> io::Result<()> {
         let kind = match entry.kind {
             Kind::CharDevice => FileType::CharacterDevice,
@@ -107,7 +110,8 @@ impl Place {
         let device = makedev(entry.device.0, entry.device.1);
         let mode = rights(entry, keep_all);
         mknodat(&self.folder, &self.name, kind, Mode::from_raw_mode(mode), device)?;
-        // Without what the umask takes away. To open it would wait for its other end, or do something.
+        // Restore the bits that the umask cleared. Use `O_PATH`, since a real open could block or
+        // have side effects.
         let (name, flags) = (Path::new(&self.name), OFlags::PATH | OFlags::NOFOLLOW);
         let made = self.folder.resolve(name, flags, ResolveFlags::BENEATH)?;
         let found = fstat(&made)?;
@@ -121,7 +125,7 @@ impl Place {
         fs::set_permissions(made, fs::Permissions::from_mode(mode))
     }
 
-    /// In the place of whatever is no folder.
+    /// Creates a symlink, replacing anything except a directory.
     fn make_link(&self, entry: &Entry, keep_all: bool) -> io::Result<()> {
         let _ = fs::remove_file(self.at());
         symlinkat(entry.target(), &self.folder, &self.name)?;
@@ -131,7 +135,7 @@ impl Place {
         Ok(utimensat(&self.folder, &self.name, &entry.times(), AtFlags::SYMLINK_NOFOLLOW)?)
     }
 
-    /// What was there stays until this is whole.
+    /// Writes a regular file, atomically replacing any existing file.
     fn make_file(
         &self,
         entry: &Entry,
@@ -146,7 +150,7 @@ impl Place {
             let (uid, gid) = owner(entry);
             fchown(&file, Some(uid), Some(gid))?;
         }
-        // After the owner, whose change takes the set-uid bit away.
+        // Set the mode after `fchown`, which clears the setuid bit.
         fchmod(&file, Mode::from_raw_mode(rights(entry, keep_all)))?;
         futimens(&file, &entry.times())?;
         part.finish(&self.at())
@@ -157,14 +161,14 @@ fn owner(entry: &Entry) -> (Uid, Gid) {
     (Uid::from_raw(entry.uid), Gid::from_raw(entry.gid))
 }
 
-/// Those that an entry gets.
+/// Returns the entry's mode, without the special bits unless `keep_all` is set.
 fn rights(entry: &Entry, keep_all: bool) -> u32 {
     entry.mode & if keep_all { 0o7777 } else { 0o777 }
 }
 
 impl Unpack {
-    /// As cp(1): into a folder that is there, else under the target's name. `path`: what the container
-    /// was asked for.
+    /// Prepares to extract the container path `path`. As with cp(1), it goes into `target` if that
+    /// is a directory and is otherwise named `target`.
     pub(in crate::command) fn new(
         path: &str,
         target: &Path,
@@ -175,16 +179,16 @@ impl Unpack {
         let of_contents = path.ends_with("/.");
         let asked = Path::new(path).file_name().filter(|_| !of_contents).map(OsStr::to_owned);
         let wants_folder = target.as_os_str().to_string_lossy().ends_with('/');
-        // Whoever names a link means what it leads to.
+        // Follow a symlink that the user named explicitly.
         let place = match foreign.find(target, How::Follow) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                bail!("there is no folder {}", split(target).0.display())
+                bail!("no such directory: {}", split(target).0.display())
             }
-            place => place.with_context(|| format!("can't write {}", target.display()))?,
+            place => place.with_context(|| format!("cannot write {}", target.display()))?,
         };
         let is_special = atomic_file::is_special(&place)?;
         let open = |folder: &Path| {
-            Folder::at(folder).with_context(|| format!("can't open {}", target.display()))
+            Folder::at(folder).with_context(|| format!("cannot open {}", target.display()))
         };
         let within = |top, is_new| Self {
             top,
@@ -198,8 +202,8 @@ impl Unpack {
         };
         match place.stat().map(shoal_files::kind) {
             Some(FileType::Directory) => return Ok(within(open(&place.itself()?)?, false)),
-            Some(_) if is_folder => bail!("{} is no folder", target.display()),
-            _ if wants_folder && !is_folder => bail!("there is no folder {}", target.display()),
+            Some(_) if is_folder => bail!("{} is not a directory", target.display()),
+            _ if wants_folder && !is_folder => bail!("no such directory: {}", target.display()),
             _ => {}
         }
         let parent = open(&place.parent())?;
@@ -207,7 +211,7 @@ impl Unpack {
             let made =
                 fs::create_dir(place.place()).and_then(|()| parent.plain(place.name.as_ref()));
             return Ok(within(
-                made.with_context(|| format!("can't make {}", target.display()))?,
+                made.with_context(|| format!("cannot create {}", target.display()))?,
                 true,
             ));
         }
@@ -220,13 +224,14 @@ impl Unpack {
         })
     }
 
-    /// `hint`: before what is told of what can't be as it was.
+    /// Extracts the archive and prints a note, prefixed with `hint`, if anything was dropped.
     pub(in crate::command) fn run(self, archive: impl Read, hint: &str) -> anyhow::Result<()> {
         let LeftOut { devices, raising } = self.unpack(archive)?;
         let devices = devices.len();
         if devices + raising > 0 {
             output::note(format_args!(
-                "{hint}devices left out: {devices}, files that no longer run as their owner or group: {raising}"
+                "{hint}devices skipped: {devices}, files with setuid/setgid bits cleared: \
+                 {raising}"
             ));
         }
         Ok(())
@@ -236,12 +241,13 @@ impl Unpack {
         let mut archive = Archive::new(BufReader::with_capacity(PIECE, archive));
         let mut left_out = LeftOut::default();
         let top = &self.top;
-        // The hashes of what has been made. Another name of a file that was here before might be where others can read it.
+        // Hashes of the extracted paths. Hard links may target only these, or they could expose an
+        // existing file to other users.
         let (hasher, mut own) = (RandomState::new(), HashSet::new());
-        // Each is in the one before, and gets its times when nothing more is made in it.
+        // Stack of nested directories whose timestamps are set once their contents are complete.
         let mut begun: Vec<(PathBuf, Timestamps)> = Vec::new();
         let date = |(path, times): (PathBuf, Timestamps)| {
-            // It may be closed to whoever copies by now.
+            // The new mode may deny access to the current user.
             let _ = top.plain(&path).map(|folder| futimens(folder, &times));
         };
         while let Some(entry) = archive.next()? {
@@ -264,7 +270,8 @@ impl Unpack {
                 }
                 Kind::Symlink if is_named => {
                     bail!(
-                        "it is a link in the container: copy what it leads to with -L, or the link into a folder"
+                        "the source is a symlink in the container; use -L to copy its target, or \
+                         copy it into a directory"
                     )
                 }
                 Kind::Symlink => place.make_link(&entry, self.keep_all),
@@ -278,7 +285,7 @@ impl Unpack {
                         continue;
                     }
                     if !own.contains(&hasher.hash_one(&first.path)) {
-                        bail!("the archive has a link to {:?}, which it lacks", entry.target());
+                        bail!("the archive has a hard link to {:?}, which is not in the archive", entry.target());
                     }
                     let _ = fs::remove_file(place.at());
                     fs::hard_link(first.at(), place.at())
@@ -288,49 +295,51 @@ impl Unpack {
                     continue;
                 }
                 Kind::CharDevice | Kind::BlockDevice if is_named => {
-                    bail!("it is a device in the container: copy it into a folder")
+                    bail!("the source is a device in the container; copy it into a directory")
                 }
                 Kind::CharDevice | Kind::BlockDevice | Kind::Fifo => {
                     let _ = fs::remove_file(place.at());
                     place.make_special(&entry, self.keep_all)
                 }
             };
-            made.with_context(|| format!("can't write {}", place.path.display()))?;
+            made.with_context(|| format!("cannot write {}", place.path.display()))?;
             own.insert(hasher.hash_one(&place.path));
         }
         begun.into_iter().for_each(date);
         Ok(left_out)
     }
 
-    /// Links, whoever made them, must not lead out of the folder.
+    /// Opens an entry's parent directory without following symlinks, which could escape the
+    /// destination.
     fn place(&self, within: &Path) -> anyhow::Result<Place> {
         let (above, name) = split(within);
         let path = self.folder.join(above);
         let folder = match self.top.plain(above) {
             Err(error) if Errno::from_io_error(&error) == Some(Errno::LOOP) => {
-                bail!("{} is a link: nothing is copied through it", path.display())
+                bail!("refusing to copy through symlink {}", path.display())
             }
-            folder => folder.with_context(|| format!("can't open {}", path.display()))?,
+            folder => folder.with_context(|| format!("cannot open {}", path.display()))?,
         };
         Ok(Place { folder, name: name.to_owned(), path: self.folder.join(within) })
     }
 
-    /// Where in the folder an entry belongs.
+    /// Maps an entry's path to a path relative to the destination.
     ///
     /// # Errors
-    /// It is nothing that was asked for.
+    ///
+    /// Returns an error if the entry is outside the requested path.
     fn within(&self, path: &Path) -> anyhow::Result<PathBuf> {
         let mut parts = path.components().filter(|part| *part != Component::CurDir).peekable();
         let mut within = PathBuf::new();
         if let Some(asked) = &self.asked {
             if parts.next() != Some(Component::Normal(asked)) {
-                bail!("the archive has {path:?}, which was not asked for");
+                bail!("the archive has an entry that was not requested: {path:?}");
             }
             within.push(&self.name);
         }
         for part in parts {
             let Component::Normal(part) = part else {
-                bail!("the archive has {path:?}, which leads elsewhere");
+                bail!("the archive has an entry that escapes the destination: {path:?}");
             };
             within.push(part);
         }
@@ -338,7 +347,7 @@ impl Unpack {
     }
 }
 
-/// Only a file has contents for a pipe or a device.
+/// Writes a regular file's contents to a FIFO or device. Other entry types are rejected.
 fn write_to(
     special: &Found,
     entry: &Entry,
@@ -346,24 +355,24 @@ fn write_to(
 ) -> anyhow::Result<()> {
     let shown = special.real.display();
     if entry.kind != Kind::File {
-        bail!("{shown} takes what is in a file, and this is none");
+        bail!("cannot copy to {shown}: the source is not a regular file");
     }
     let kind = special.stat().map(shoal_files::kind);
     let is_device = matches!(kind, Some(FileType::BlockDevice | FileType::CharacterDevice));
-    // Elsewhere it may have come with an earlier copy, and be the host's disk.
+    // A device outside /dev may have been planted by an earlier copy and refer to the host's disk.
     if is_device && !special.is_descriptor && !special.real.starts_with("/dev") {
-        bail!("{shown} is a device outside /dev: nothing is copied to it");
+        bail!("refusing to write to {shown}: it is a device outside /dev");
     }
     let written = open_special(special).and_then(|file| archive.copy(entry, file));
-    written.with_context(|| format!("can't write {shown}"))
+    written.with_context(|| format!("cannot write {shown}"))
 }
 
-/// For writing. A pipe without a reader is waited for, and that is told.
+/// Opens a FIFO or device for writing. If a FIFO has no reader, prints a note and waits.
 fn open_special(special: &Found) -> io::Result<fs::File> {
     let (itself, flags) = (special.itself()?, OFlags::WRONLY | OFlags::NOCTTY | OFlags::CLOEXEC);
     let opened = match open(&itself, flags | OFlags::NONBLOCK, Mode::empty()) {
         Err(Errno::NXIO) => {
-            output::note(format_args!("waiting for somebody to read {}", special.real.display()));
+            output::note(format_args!("waiting for a reader on {}", special.real.display()));
             open(&itself, flags, Mode::empty())
         }
         opened => opened,

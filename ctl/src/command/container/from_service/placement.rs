@@ -1,5 +1,5 @@
-//! Where a container like a service's runs: here, or on the node whose volumes, folders and containers the service's
-//! first task has.
+//! Chooses the node for `ctl run --like`: the local node, or the node with the volumes, bind mounts
+//! and co-located containers of the service's first task.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,20 +13,21 @@ use tonic::{Code, Status};
 use crate::client::Client;
 use crate::ui::output;
 
-/// The node, and whose place the container takes there.
+/// The chosen node and the task slots that the container imitates on it.
 #[derive(Debug, Default)]
 pub(super) struct Home {
     pub(super) node: Node,
-    /// Of the first task there, by service.
+    /// Slot of each service's first task on the node.
     slots: BTreeMap<String, u64>,
 }
 
 impl Home {
-    /// Finds it. What is asked of the client's containers from then on is asked there. `is_inside`: the container shares
-    /// the first task's place on networks.
+    /// Chooses the node and redirects `client` to it. Set `is_inside` if the container joins the
+    /// first task's network namespace.
     ///
     /// # Errors
-    /// The managers can't be asked, or don't reach that node.
+    ///
+    /// Returns an error if the managers are unavailable or cannot reach that node.
     pub(super) async fn of(
         client: &mut Client,
         spec: &ServiceSpec,
@@ -42,7 +43,8 @@ impl Home {
         }
         let home = match is_inside || is_bound(&task) {
             true => {
-                // It gets the service's secrets, and a node may say that it has any volume.
+                // Enforce placement constraints: the node receives the service's secrets, and a
+                // compromised node can claim to have any volume.
                 let constraints = task.placement.clone().unwrap_or_default().constraints;
                 let fit = client.control.list_nodes(ListNodesRequest { constraints }).await?;
                 place(&task, &tasks, &fit.into_inner().nodes)
@@ -57,29 +59,30 @@ impl Home {
         let node = nodes.into_iter().find(|node| node.id == *id).unwrap_or_default();
         if *id != here {
             let name = node.spec.as_ref().map_or("", |spec| &spec.name);
-            output::note(format!("made on node {name}, which has what {} needs", spec.name));
+            output::note(format!("creating the container on node {name}, which has the volumes or containers that \
+                 {} uses", spec.name));
             *client = client.at(id).await?;
         }
         Ok(Self { node, slots })
     }
 
-    /// Whether a service has a task there.
+    /// Returns whether `service` has a task on the node.
     pub(super) fn has(&self, service: &str) -> bool {
         self.slots.contains_key(service)
     }
 
-    /// The slot of a service's first task there.
+    /// Returns the slot of the service's first task on the node, or 1 if it has none.
     pub(super) fn slot(&self, service: &str) -> u64 {
         self.slots.get(service).copied().unwrap_or(1)
     }
 
-    /// What the container of that task is called.
+    /// Returns the container name of the service's first task on the node.
     pub(super) fn container(&self, service: &str) -> String {
         format!("{service}.{}", self.slot(service))
     }
 }
 
-/// A service's tasks; none where it has gone.
+/// Lists a service's tasks. Returns an empty list if the service was removed.
 async fn tasks_of(client: &mut Client, service: &str) -> Result<Vec<Task>, Status> {
     let request = ListTasksRequest { service: service.to_owned(), ..ListTasksRequest::default() };
     match client.control.list_tasks(request).await {
@@ -89,7 +92,7 @@ async fn tasks_of(client: &mut Client, service: &str) -> Result<Vec<Task>, Statu
     }
 }
 
-/// Mounts whose files only one node has, or has others of.
+/// Returns the sources of the task's node-local volumes and bind mounts.
 fn own_files(task: &TaskSpec) -> impl Iterator<Item = &str> {
     let mounts = task.container.iter().flat_map(|container| &container.mounts);
     let own = mounts.filter(|mount| {
@@ -103,7 +106,8 @@ fn is_bound(task: &TaskSpec) -> bool {
     !task.companions().is_empty() || own_files(task).next().is_some()
 }
 
-/// Among `nodes`, that of the first task of the first service that has one; without any, one that has a volume that is wanted.
+/// Picks from `nodes` the node of the earliest listed service's first task, or else a node that has
+/// a required volume.
 fn place(task: &TaskSpec, tasks: &[(String, Vec<Task>)], nodes: &[Node]) -> Option<String> {
     let mut of_tasks = tasks.iter().filter_map(|(_, tasks)| Some(&first(tasks, None)?.node_id));
     let of_task = of_tasks.find(|id| nodes.iter().any(|node| node.id == **id)).cloned();
@@ -114,8 +118,8 @@ fn place(task: &TaskSpec, tasks: &[(String, Vec<Task>)], nodes: &[Node]) -> Opti
     of_task.or_else(|| nodes.iter().find(has_volume).map(|node| node.id.clone()))
 }
 
-/// The first of a service's tasks, on that node where one is named. What has ended may have left its volumes, and comes
-/// after what has not.
+/// Returns the assigned task with the lowest slot, optionally restricted to `node`. Live tasks are
+/// preferred, but terminated tasks count because their volumes may remain.
 fn first<'a>(tasks: &'a [Task], node: Option<&str>) -> Option<&'a Task> {
     let placed = tasks.iter().filter(|task| {
         let is_there = node.map_or(!task.node_id.is_empty(), |node| task.node_id == node);
@@ -151,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_where_the_first_task_runs_else_where_its_files_are() {
+    fn prefers_first_task_node_then_volume_node() {
         use TaskState::{Complete, Failed, Pending, Running};
         let mount = Mount { source: "data".to_owned(), ..Mount::default() };
         let container = ContainerSpec { mounts: vec![mount], ..ContainerSpec::default() };
@@ -168,8 +172,8 @@ mod tests {
         assert_eq!(place(&[(2, "w2", Running), (1, "w1", Running)], &vpn), "w1");
         assert_eq!(place(&[(1, "w1", Failed), (1, "", Pending), (2, "w2", Running)], &vpn), "w2");
         assert_eq!(place(&[(1, "", Pending)], &vpn), "w3");
-        assert_eq!(place(&[(1, "w1", Complete)], &vpn), "w1", "it has left its volumes there");
+        assert_eq!(place(&[(1, "w1", Complete)], &vpn), "w1", "a completed task leaves its volumes on its node");
         assert_eq!(place(&[], &[]), "w9");
-        assert_eq!(place(&[(1, "w4", Complete)], &[]), "w9", "it may not be there any more");
+        assert_eq!(place(&[(1, "w4", Complete)], &[]), "w9", "an ineligible node must be skipped");
     }
 }

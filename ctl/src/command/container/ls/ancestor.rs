@@ -1,4 +1,4 @@
-//! `--filter ancestor=IMAGE`: containers of that image, and of those that are built on it.
+//! Implements `--filter ancestor=IMAGE`, which matches containers of an image or its descendants.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use shoal_proto::v1::{ContainerSummary, InspectImageRequest};
 
 use crate::client::Client;
 
-/// Looks at the images of the containers, where a filter asks for it.
+/// Determines which of the containers' images derive from each `ancestor` filter's image.
 pub(super) async fn built_on(
     client: &mut Client,
     filters: &[Filter],
@@ -27,7 +27,7 @@ pub(super) async fn built_on(
         images.insert(id.clone(), made_of(client, id).await);
     }
     for name in bases {
-        // What is not here may still be a container's image, by its name.
+        // An image that is not on the node can still match a container by name.
         let Some(base) = made_of(client, name).await else { continue };
         let on_it = images
             .iter()
@@ -37,15 +37,15 @@ pub(super) async fn built_on(
     built
 }
 
-/// None when the node does not have it.
+/// Returns an image's configuration, or `None` if the node does not have the image.
 async fn made_of(client: &mut Client, image: &str) -> Option<Json> {
     let request = InspectImageRequest { image: image.to_owned() };
     let found = client.images.inspect_image(request).await.ok()?.into_inner();
     serde_json::from_str(&found.config).ok()
 }
 
-/// Whether its layers and its history begin with those of the other. Steps that change settings alone have no
-/// layer.
+/// Returns whether the layers and history of `base` are a prefix of those of `image`. History
+/// matters because metadata-only steps add no layer.
 fn is_built_on(image: &Json, base: &Json) -> bool {
     let list = |value: &Json| value.as_array().cloned().unwrap_or_default();
     let (layers, history) = (list(&base["rootfs"]["diff_ids"]), list(&base["history"]));
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_image_begins_as_the_one_that_it_is_built_on() {
+    fn descendant_starts_with_base_layers_and_history() {
         let image = |layers: &[&str], steps: &[&str]| json!({"rootfs": {"diff_ids": layers}, "history": steps});
         let base = image(&["a"], &["ADD"]);
         let settings = image(&["a"], &["ADD", "ENV"]);
@@ -69,6 +69,6 @@ mod tests {
         assert!(is_built_on(&app, &base) && is_built_on(&app, &settings));
         assert!(is_built_on(&settings, &base) && is_built_on(&base, &base));
         assert!(!is_built_on(&base, &settings) && !is_built_on(&base, &app));
-        assert!(!is_built_on(&app, &image(&[], &[])), "nothing is built on what is empty");
+        assert!(!is_built_on(&app, &image(&[], &[])), "an empty image has no descendants");
     }
 }

@@ -1,4 +1,4 @@
-//! A service as `docker service inspect --pretty` shows it.
+//! Formats a service like `docker service inspect --pretty`.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use super::super::options::port::published;
 use crate::ui::detail_view::Page;
 use crate::ui::time;
 
-/// `networks`: names by ids.
+/// Renders a service. `networks` maps network IDs to names.
 pub(super) fn page(
     service: &Service,
     counts: &ServiceCounts,
@@ -96,7 +96,7 @@ fn time(time: Option<&ProtoDuration>) -> String {
     time.map(|time| format!("{:?}", std_duration(time))).unwrap_or_default()
 }
 
-/// Numbers that say nothing when they are 0.
+/// Formats a number, or returns an empty string for 0 so that the field is omitted.
 fn number(number: u64) -> String {
     if number == 0 { String::new() } else { number.to_string() }
 }
@@ -104,7 +104,7 @@ fn number(number: u64) -> String {
 fn counted(page: &mut Page, service: &Service, spec: &ServiceSpec, counts: &ServiceCounts) {
     page.field("Running", mode::replicas(service, counts));
     if counts.updated != counts.running {
-        page.field("Of The Newest Spec", counts.updated);
+        page.field("Up To Date", counts.updated);
     }
     match spec.mode.as_ref().and_then(|mode| mode.mode.as_ref()) {
         Some(Mode::Replicated(mode)) => page.field("Replicas", mode.replicas),
@@ -181,7 +181,7 @@ fn affinity(affinity: &Affinity) -> String {
         "" => String::new(),
         topology => format!(" by {topology}"),
     };
-    let preferred = if affinity.preferred { " where it can be had" } else { "" };
+    let preferred = if affinity.preferred { " (preferred)" } else { "" };
     format!("{side} {}{place}{preferred}", affinity.service)
 }
 
@@ -296,7 +296,7 @@ fn payloads(page: &mut Page, container: &ContainerSpec, kind: PayloadKind) {
         page.section(&place, |page| {
             page.field("Source", &used.name);
             if used.uid.or(used.gid).is_some() {
-                // Whoever is not named is the container's own.
+                // An unset UID or GID defaults to that of the container's user.
                 let number = |id: Option<u32>| id.map(|id| id.to_string()).unwrap_or_default();
                 page.field("Owner", format!("{}:{}", number(used.uid), number(used.gid)));
             }
@@ -335,7 +335,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_see_what_was_asked_for() {
+    fn shows_configured_fields() {
         let mut secret = PayloadReference {
             name: "key".to_owned(),
             target: "/run/secrets/key".to_owned(),

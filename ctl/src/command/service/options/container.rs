@@ -1,4 +1,4 @@
-//! What runs in a task, and what it is given.
+//! Service flags that configure the tasks' containers.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,82 +16,83 @@ use crate::command::container::host_config::Access;
 use crate::command::container::mount;
 use crate::command::container::options::{self, environment, pairs, ulimit};
 
-/// The container.
+/// Container flags of a service.
 #[derive(Debug, Args)]
 pub(super) struct Container {
-    /// Set a variable: NAME=VALUE, or NAME for its value here
+    /// Set an environment variable (NAME=VALUE, or NAME to pass the local value)
     #[arg(short, long, alias = "env-add", value_name = "VARIABLE")]
     env: Vec<String>,
-    /// Read variables from a file
+    /// Read environment variables from a file
     #[arg(long, value_name = "FILE")]
     env_file: Vec<PathBuf>,
-    /// Label of the containers: NAME=VALUE
+    /// Set a container label (NAME=VALUE)
     #[arg(long, alias = "container-label-add", value_name = "LABEL")]
     container_label: Vec<String>,
-    /// Mount: type=volume|bind|tmpfs|image,source=…,target=…,readonly,…; with volume-movable a task may
-    /// leave the volume behind
+    /// Attach a filesystem mount (type=volume|bind|tmpfs|image,source=…,target=…,readonly,…). With
+    /// volume-movable, a task may move to another node without the volume's data
     #[arg(long, alias = "mount-add", value_parser = mounted)]
     mount: Vec<Mount>,
-    /// Secret, as a file in /run/secrets, or source=NAME,target=PATH,uid=…,gid=…,mode=0400
+    /// Expose a secret: NAME (mounted in /run/secrets) or
+    /// source=NAME,target=PATH,uid=…,gid=…,mode=0400
     #[arg(long, alias = "secret-add", value_parser = payload::secret)]
     secret: Vec<PayloadReference>,
-    /// Config, as a file in /, or source=NAME,target=PATH,uid=…,gid=…,mode=0444, or
+    /// Expose a config: NAME (mounted in /), source=NAME,target=PATH,uid=…,gid=…,mode=0444 or
     /// source=NAME,env=VARIABLE
     #[arg(long, alias = "config-add", value_parser = payload::config)]
     config: Vec<PayloadReference>,
-    /// User, and group, by name or number: USER[:GROUP]
+    /// Username or UID (format: USER[:GROUP])
     #[arg(short, long)]
     user: Option<String>,
-    /// Further group
+    /// Add a supplementary group
     #[arg(long, alias = "group-add")]
     group: Vec<String>,
     /// Working directory
     #[arg(short, long, value_name = "DIR")]
     workdir: Option<String>,
-    /// Host name [default: the beginning of the id]
+    /// Container hostname [default: the short container ID]
     #[arg(long)]
     hostname: Option<String>,
-    /// Name in /etc/hosts: NAME:ADDRESS; the address host-gateway is the node
+    /// Add an /etc/hosts entry; the address "host-gateway" resolves to the node
     #[arg(long = "host", alias = "host-add", value_name = "NAME:ADDRESS", value_parser = host)]
     hosts: Vec<String>,
-    /// What to run instead of the image's entrypoint, split as a shell does; empty: no entrypoint
+    /// Override the image's ENTRYPOINT, using shell-style quoting; an empty value clears it
     #[arg(long, value_name = "COMMAND", value_parser = Words::parse)]
     entrypoint: Option<Words>,
     /// Time between the stop signal and SIGKILL [default: 10s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     stop_grace_period: Option<Duration>,
-    /// Signal that stops it [default: the image's, else SIGTERM]
+    /// Signal to stop the container [default: the image's stop signal, or SIGTERM]
     #[arg(long, value_name = "SIGNAL")]
     stop_signal: Option<String>,
     #[command(flatten)]
     health: Health,
-    /// Run it under a small init, which reaps and forwards signals
+    /// Run an init inside each container to forward signals and reap processes
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, value_name = "true|false")]
     init: Option<bool>,
-    /// No writes to the root file system
+    /// Mount the container's root filesystem as read-only
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, value_name = "true|false")]
     read_only: Option<bool>,
-    /// A terminal
+    /// Allocate a pseudo-TTY
     #[arg(short, long, num_args = 0..=1, default_missing_value = "true", require_equals = true, value_name = "true|false")]
     tty: Option<bool>,
-    /// Capability to add; ALL for all
+    /// Add a Linux capability, or ALL
     #[arg(long, value_name = "CAPABILITY")]
     cap_add: Vec<String>,
-    /// Capability to take away; ALL for all
+    /// Drop a Linux capability, or ALL
     #[arg(long, value_name = "CAPABILITY")]
     cap_drop: Vec<String>,
-    /// Kernel parameter of the container's namespaces: NAME=VALUE
+    /// Set a namespaced kernel parameter (NAME=VALUE)
     #[arg(long, alias = "sysctl-add", value_name = "PARAMETER")]
     sysctl: Vec<String>,
-    /// Limit of setrlimit(2): NAME=SOFT[:HARD]
+    /// Set a ulimit (NAME=SOFT[:HARD])
     #[arg(long, alias = "ulimit-add", value_name = "LIMIT", value_parser = ulimit)]
     ulimit: Vec<Ulimit>,
     #[command(flatten)]
     access: Access,
 }
 
-/// As for a single container, but that a path is one of the nodes', that a volume's name may have
-/// placeholders, and that it may be movable.
+/// Parses a service's `--mount`. Unlike for standalone containers, bind sources must be absolute,
+/// and volumes may be templated or movable.
 fn mounted(text: &str) -> Result<Mount, String> {
     let mut movable = false;
     let mut rest = Vec::new();
@@ -109,31 +110,31 @@ fn mounted(text: &str) -> Result<Mount, String> {
     if rest.iter().any(|part| part == "type=bind")
         && source.is_some_and(|source| !source.starts_with('/'))
     {
-        return Err("source= is a path on the nodes; it begins with a /".to_owned());
+        return Err("source= must be an absolute path on the nodes".to_owned());
     }
     let mount = mount::of_task(&rest)?;
     Ok(Mount { movable: movable || mount.movable, ..mount })
 }
 
-/// A line as the API has it: `NAME=ADDRESS`.
+/// Parses an /etc/hosts entry into the API's `NAME=ADDRESS` form.
 pub(in crate::command::service) fn host(text: &str) -> Result<String, String> {
     if text.contains("://") {
         return Err(
-            "here, --host is a line of /etc/hosts: NAME:ADDRESS; name the agent's socket with \
-                    --socket, or with --host before \"service\""
+            "in this command, --host adds an /etc/hosts entry (NAME:ADDRESS); to select the \
+             agent, use --socket, or put --host before \"service\""
                 .to_owned(),
         );
     }
     options::host(text)
 }
 
-/// Of one name; an entry may be a name alone.
+/// Returns whether two `NAME[=VALUE]` entries have the same name.
 pub(in crate::command::service) fn same_variable(one: &str, other: &str) -> bool {
     let name = |entry: &str| entry.split('=').next().unwrap_or_default().to_owned();
     name(one) == name(other)
 }
 
-/// Puts capabilities into one list, and takes them from the other.
+/// Adds capabilities to `into` and removes them from `other`.
 fn capabilities(given: &[String], into: &mut Vec<String>, other: &mut Vec<String>) {
     let bare = |name: &str| {
         let name = name.to_ascii_uppercase();
@@ -206,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_of_hosts_have_addresses() {
+    fn host_entry_requires_address() {
         assert_eq!(host("db:10.0.0.1").unwrap(), "db=10.0.0.1");
         assert_eq!(host("db:[::1]").unwrap(), "db=::1");
         assert_eq!(host("up:host-gateway").unwrap(), "up=host-gateway");
@@ -217,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mount_is_of_the_nodes() {
+    fn mount_accepts_movable_and_rejects_relative_bind() {
         let data = mounted("type=volume,source=data,target=/data,volume-movable").unwrap();
         assert!(data.movable && data.source == "data");
         assert!(!mounted("source=data,target=/data").unwrap().movable);
@@ -225,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_capability_is_in_one_list() {
+    fn capability_is_either_added_or_dropped() {
         let mut added = vec!["CAP_NET_ADMIN".to_owned()];
         let mut dropped = vec!["SYS_TIME".to_owned()];
         let given = ["net_admin".to_owned(), "cap_sys_time".to_owned()];

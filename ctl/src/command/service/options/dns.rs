@@ -1,4 +1,4 @@
-//! How tasks resolve names.
+//! DNS flags of a service.
 
 use std::net::IpAddr;
 
@@ -8,16 +8,16 @@ use shoal_proto::v1::ContainerSpec;
 
 use super::put;
 
-/// Beside the cluster's names, which its nodes answer.
+/// Resolver settings for names outside the cluster.
 #[derive(Debug, Args)]
 pub(super) struct Resolving {
-    /// DNS server that a task's node asks for other names than the cluster's [default: the node's]
+    /// Set an upstream DNS server [default: the node's servers]
     #[arg(long, alias = "dns-add", value_name = "ADDRESS")]
     dns: Vec<IpAddr>,
-    /// Domain to search names in; . for none [default: the node's]
+    /// Set a DNS search domain, or "." for none [default: the node's domains]
     #[arg(long, alias = "dns-search-add", value_name = "DOMAIN", value_parser = resolver::word)]
     dns_search: Vec<String>,
-    /// Option of resolv.conf(5) [default: ndots:0]
+    /// Set a resolv.conf(5) option [default: ndots:0]
     #[arg(
         long,
         visible_alias = "dns-opt",
@@ -28,7 +28,7 @@ pub(super) struct Resolving {
     dns_option: Vec<String>,
 }
 
-/// An option's, which may have a value: `ndots:2`.
+/// Returns the name of a resolver option, such as `ndots` for `ndots:2`.
 pub(in crate::command::service) fn option_name(option: &str) -> &str {
     option.split_once(':').map_or(option, |(name, _)| name)
 }

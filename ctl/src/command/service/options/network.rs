@@ -1,11 +1,12 @@
-//! Networks that tasks are on.
+//! Parses a service's `--network` flag.
 
 use shoal_proto::v1::NetworkAttachmentSpec;
 
-/// A name or id, or `name=NETWORK,alias=NAME,…`.
+/// Parses a network name or ID, or `name=NETWORK,alias=NAME,…`.
 ///
 /// # Errors
-/// Another form.
+///
+/// Returns an error if a field is unknown or the name is missing.
 pub(super) fn parse(text: &str) -> Result<NetworkAttachmentSpec, String> {
     let mut attached = NetworkAttachmentSpec::default();
     if !text.contains('=') {
@@ -22,7 +23,7 @@ pub(super) fn parse(text: &str) -> Result<NetworkAttachmentSpec, String> {
         }
     }
     match attached.network_id.as_str() {
-        "" => Err("the network has no name".to_owned()),
+        "" => Err("a network name is required".to_owned()),
         _ => Ok(attached),
     }
 }
@@ -32,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_network_has_a_name_and_perhaps_aliases() {
+    fn parses_name_and_optional_aliases() {
         assert_eq!(parse("front").unwrap().network_id, "front");
         let long = parse("name=front,alias=web,alias=www").unwrap();
         assert_eq!((long.network_id.as_str(), long.aliases.len()), ("front", 2));

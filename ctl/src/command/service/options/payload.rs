@@ -1,24 +1,27 @@
-//! Secrets and configs that tasks are given.
+//! Parses a service's `--secret` and `--config` flags.
 
 use shoal_proto::v1::{PayloadKind, PayloadReference};
 
-/// `NAME`, or `source=NAME,target=PATH,uid=…,gid=…,mode=0400`.
+/// Parses `NAME` or `source=NAME,target=PATH,uid=…,gid=…,mode=0400`.
 ///
 /// # Errors
-/// Neither.
+///
+/// Returns an error if the value matches neither form.
 pub(super) fn secret(text: &str) -> Result<PayloadReference, String> {
     parse(PayloadKind::Secret, text)
 }
 
-/// As for a secret, and `env=VARIABLE` instead of a file.
+/// Parses a config reference. It accepts the forms of [`secret`], plus `env=VARIABLE` instead of a
+/// file.
 ///
 /// # Errors
-/// None of these.
+///
+/// Returns an error if the value matches none of these forms.
 pub(super) fn config(text: &str) -> Result<PayloadReference, String> {
     parse(PayloadKind::Config, text)
 }
 
-/// The managers find the newest version of the name.
+/// Parses a reference by name. The managers resolve it to the latest version.
 fn parse(kind: PayloadKind, text: &str) -> Result<PayloadReference, String> {
     let mut reference = PayloadReference::default();
     reference.set_kind(kind);
@@ -28,14 +31,14 @@ fn parse(kind: PayloadKind, text: &str) -> Result<PayloadReference, String> {
         text.split(',').try_for_each(|part| set(&mut reference, kind, part))?;
     }
     if reference.name.is_empty() {
-        return Err(format!("the {kind} has no name: source=NAME"));
+        return Err(format!("a {kind} name is required: source=NAME"));
     }
     let is_file = !reference.target.is_empty()
         || reference.mode != 0
         || reference.uid.or(reference.gid).is_some();
     match (reference.env.is_empty(), is_file) {
         (false, true) => {
-            Err("env= makes no file: it goes without target, uid, gid and mode".into())
+            Err("env= cannot be combined with target, uid, gid or mode".into())
         }
         (false, false) => Ok(reference),
         (true, _) => {
@@ -61,25 +64,26 @@ fn set(reference: &mut PayloadReference, kind: PayloadKind, part: &str) -> Resul
         "gid" => reference.gid = Some(number()?),
         "mode" => match u32::from_str_radix(value.trim_start_matches("0o"), 8) {
             Ok(mode @ 1..=0o7777) => reference.mode = mode,
-            _ => return Err(format!("mode: {value:?} is not octal digits such as 0400")),
+            _ => return Err(format!("invalid mode {value:?}: expected octal digits such as 0400")),
         },
         "env" if kind == PayloadKind::Config && !value.is_empty() => {
             value.clone_into(&mut reference.env);
         }
         "env" if kind == PayloadKind::Secret => {
-            let rule = "variables are seen by too many; a file is what a secret can be";
+            let rule = "secrets can only be mounted as files, because environment variables leak too \
+                 easily";
             return Err(format!("env: {rule}"));
         }
         other => {
             let env = if kind == PayloadKind::Config { ", env" } else { "" };
             let known = format!("source, target, uid, gid, mode{env}");
-            return Err(format!("{other:?} is unknown, or empty; there are {known}"));
+            return Err(format!("unknown or empty key {other:?}; valid keys: {known}"));
         }
     }
     Ok(())
 }
 
-/// The absolute path of the file.
+/// Resolves a target to an absolute file path in the container.
 fn path(kind: PayloadKind, text: &str) -> Result<String, String> {
     let folder = match kind {
         PayloadKind::Secret if !text.starts_with('/') => "/run/secrets",
@@ -87,17 +91,17 @@ fn path(kind: PayloadKind, text: &str) -> Result<String, String> {
     };
     let parts: Vec<&str> = text.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
     if parts.is_empty() || parts.contains(&"..") || text.ends_with('/') {
-        return Err(format!("{text:?} is not the path of a file, without .. in it"));
+        return Err(format!("invalid target {text:?}: expected a file path that does not contain \"..\""));
     }
     Ok(format!("{folder}/{}", parts.join("/")))
 }
 
-/// At the same place in the container.
+/// Returns whether two references have the same target path or variable.
 pub(super) fn same_place(one: &PayloadReference, other: &PayloadReference) -> bool {
     (&one.target, &one.env) == (&other.target, &other.env)
 }
 
-/// What two of those that are given are both to be, in words.
+/// Returns an error message if two references have the same target.
 pub(super) fn twice(given: &[&PayloadReference]) -> Option<String> {
     given.iter().enumerate().find_map(|(index, second)| {
         let first = given[..index].iter().find(|first| same_place(first, second))?;
@@ -106,7 +110,7 @@ pub(super) fn twice(given: &[&PayloadReference]) -> Option<String> {
             variable => format!("the variable {variable}"),
         };
         let named = |used: &PayloadReference| format!("{} {}", used.kind(), used.name);
-        Some(format!("{place} can't be both {} and {}", named(first), named(second)))
+        Some(format!("{place} cannot be both {} and {}", named(first), named(second)))
     })
 }
 
@@ -115,13 +119,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_are_not_at_the_same_place() {
+    fn rejects_duplicate_targets() {
         let (key, big) = (secret("source=key,target=a").unwrap(), secret("source=big,target=a"));
         let big = big.unwrap();
-        let words = "/run/secrets/a can't be both secret key and secret big";
+        let words = "/run/secrets/a cannot be both secret key and secret big";
         assert_eq!(twice(&[&key, &big]).as_deref(), Some(words));
         let (one, two) = (config("source=one,env=A").unwrap(), config("source=two,env=A").unwrap());
-        let words = "the variable A can't be both config one and config two";
+        let words = "the variable A cannot be both config one and config two";
         assert_eq!(twice(&[&key, &one, &two]).as_deref(), Some(words));
         let there = config("source=one,target=/run/secrets/a").unwrap();
         assert!(twice(&[&key, &there]).is_some());
@@ -129,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_alone_has_a_place() {
+    fn bare_name_gets_default_target() {
         let key = secret("key").unwrap();
         assert_eq!((key.name.as_str(), key.target.as_str()), ("key", "/run/secrets/key"));
         assert_eq!((key.kind(), key.payload_id.as_str()), (PayloadKind::Secret, ""));
@@ -137,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn the_long_form_says_where_and_whose() {
+    fn long_syntax_sets_target_and_owner() {
         let key = secret("source=key,target=tls/key.pem,uid=5,gid=6,mode=0400").unwrap();
         assert_eq!((key.uid, key.gid, key.mode), (Some(5), Some(6), 0o400));
         assert_eq!(key.target, "/run/secrets/tls/key.pem");

@@ -1,4 +1,4 @@
-//! Where tasks go.
+//! Service flags that control task placement.
 
 use clap::{Args, ValueEnum};
 use shoal_proto::v1::{Affinity, Placement, PlacementStrategy, Platform, TaskSpec};
@@ -6,32 +6,34 @@ use shoal_proto::v1::{Affinity, Placement, PlacementStrategy, Platform, TaskSpec
 use super::{edit, put};
 use crate::cli::platform::platform;
 
-/// Rules of placement.
+/// Placement flags.
 #[derive(Debug, Args)]
 pub(super) struct Placing {
-    /// Rule on nodes: node.labels.zone==eu
+    /// Add a placement constraint (e.g. node.labels.zone==eu)
     #[arg(long, alias = "constraint-add")]
     constraint: Vec<String>,
-    /// What tasks are spread evenly over: spread=node.labels.zone
+    /// Add a placement preference (e.g. spread=node.labels.zone)
     #[arg(long, alias = "placement-pref-add", value_name = "PREFERENCE", value_parser = spread)]
     placement_pref: Vec<String>,
-    /// Tasks of the service on one node at the most; 0: no bound
+    /// Maximum number of tasks per node; 0 for unlimited
     #[arg(long, value_name = "NUMBER")]
     replicas_max_per_node: Option<u64>,
-    /// Tasks on as many nodes as possible, or on as few [default: spread]
+    /// Spread tasks over many nodes, or pack them onto few [default: spread]
     #[arg(long, value_enum)]
     placement_strategy: Option<Strategy>,
-    /// Run near a service's tasks: SERVICE[@TOPOLOGY][?]; the topology is what is shared, as
-    /// node.labels.zone [default: the node], with ? only where it can be had
+    /// Co-locate tasks with another service (SERVICE[@TOPOLOGY][?])
+    ///
+    /// TOPOLOGY is the node attribute to share, such as node.labels.zone; the default is the same
+    /// node. A trailing ? makes the rule a preference.
     #[arg(long, value_name = "SERVICE", value_parser = near)]
     affinity: Vec<Affinity>,
-    /// Run away from a service's tasks: SERVICE[@TOPOLOGY][?]
+    /// Keep tasks away from another service's tasks (SERVICE[@TOPOLOGY][?])
     #[arg(long, value_name = "SERVICE", value_parser = away)]
     anti_affinity: Vec<Affinity>,
-    /// Tasks that find no room may end others of a lower priority [default: 0]
+    /// Scheduling priority; tasks that do not fit may preempt lower-priority tasks [default: 0]
     #[arg(long, value_name = "NUMBER", allow_hyphen_values = true)]
     priority: Option<i32>,
-    /// What the image runs on: OS/ARCHITECTURE[/VARIANT]
+    /// Restrict tasks to nodes of a platform (OS/ARCHITECTURE[/VARIANT])
     #[arg(long, value_parser = platform)]
     platform: Vec<Platform>,
 }
@@ -42,12 +44,16 @@ enum Strategy {
     Pack,
 }
 
+/// Parses a placement preference and returns its node attribute.
+///
 /// # Errors
-/// No spread.
+///
+/// Returns an error unless `text` has the form `spread=ATTRIBUTE`.
 pub(in crate::command::service) fn spread(text: &str) -> Result<String, String> {
     match text.strip_prefix("spread=") {
         Some(level) if !level.is_empty() => Ok(level.to_owned()),
-        _ => Err(format!("{text:?} is not spread=WHAT such as spread=node.labels.zone")),
+        _ => Err(format!("invalid preference {text:?}: expected spread=ATTRIBUTE, such as \
+             spread=node.labels.zone")),
     }
 }
 
@@ -66,11 +72,11 @@ fn affinity(text: &str, anti: bool) -> Result<Affinity, String> {
     };
     let (service, topology) = match rest.split_once('@') {
         Some((service, topology)) if !topology.is_empty() => (service, topology),
-        Some(_) => return Err(format!("{text:?} names no topology after the @")),
+        Some(_) => return Err(format!("{text:?}: missing topology after @")),
         None => (rest, ""),
     };
     if service.is_empty() {
-        return Err(format!("{text:?} names no service; want SERVICE[@TOPOLOGY][?]"));
+        return Err(format!("{text:?}: missing service name; expected SERVICE[@TOPOLOGY][?]"));
     }
     Ok(Affinity { service: service.to_owned(), topology: topology.to_owned(), anti, preferred })
 }
@@ -110,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn affinities_are_to_services() {
+    fn parses_affinities() {
         let plain = near("shop_db").unwrap();
         assert_eq!((plain.service.as_str(), plain.topology.as_str()), ("shop_db", ""));
         assert!(!plain.anti && !plain.preferred);
@@ -123,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_preference_is_a_spread() {
+    fn preference_requires_spread_prefix() {
         assert_eq!(spread("spread=node.labels.zone").unwrap(), "node.labels.zone");
         assert!(spread("node.labels.zone").is_err());
     }

@@ -1,18 +1,21 @@
-//! Published ports of services: the short form of `docker run`, or a long one.
+//! Parses and formats a service's published ports, in short (`docker run`) or long syntax.
 
 use shoal_docker::text::port_range;
 use shoal_proto::v1::{PortProtocol, PortSpec, PublishMode};
 
 use crate::command::container::port::{self, Published};
 
+/// Parses a `--publish` value.
+///
 /// # Errors
-/// Neither form.
+///
+/// Returns an error if the value is neither valid short nor long syntax.
 pub(super) fn parse(text: &str) -> Result<Published, String> {
     if text.contains('=') {
         return long(text).map(|port| Published(port.each().collect()));
     }
     let mut published = port::parse(text)?;
-    // On every node, unlike a single container's.
+    // Service ports default to ingress mode, unlike those of standalone containers.
     published.0.iter_mut().for_each(|port| port.set_mode(PublishMode::Ingress));
     Ok(Published(published.0.iter().flat_map(PortSpec::each).collect()))
 }
@@ -29,7 +32,7 @@ fn long(text: &str) -> Result<PortSpec, String> {
         };
         match key {
             "target" => spec.target_port = number()?,
-            // As in Docker: whatever number there is.
+            // As in Docker, this selects any free port.
             "published" if ["", "0"].contains(&value) => {}
             "published" => match port_range(value) {
                 Some((one, last)) if one == last => spec.published_port = one.into(),
@@ -48,7 +51,7 @@ fn long(text: &str) -> Result<PortSpec, String> {
             "protocol" => spec.set_protocol(protocol(value)?),
             "host_ip" => match value.parse::<std::net::IpAddr>() {
                 Ok(address) => spec.host_ip = address.to_string(),
-                Err(_) => return Err(format!("host_ip: {value:?} is not an address")),
+                Err(_) => return Err(format!("host_ip: invalid IP address {value:?}")),
             },
             "name" => value.clone_into(&mut spec.name),
             "proxy-protocol" => match value.parse::<bool>() {
@@ -57,15 +60,15 @@ fn long(text: &str) -> Result<PortSpec, String> {
             },
             other => {
                 return Err(format!(
-                    "{other:?} is unknown; there are target, published, mode, protocol, host_ip, \
-                     name and proxy-protocol"
+                    "unknown key {other:?}; valid keys: target, published, mode, protocol, \
+                     host_ip, name and proxy-protocol"
                 ));
             }
         }
     }
     if spec.proxy_protocol && spec.protocol() != PortProtocol::Tcp {
         let protocol = spec.protocol();
-        return Err(format!("proxy-protocol is for tcp alone, and the port is of {protocol}"));
+        return Err(format!("proxy-protocol requires tcp, but the port uses {protocol}"));
     }
     match spec.target_port {
         0 => Err("the container's port is missing: target=PORT".to_owned()),
@@ -78,11 +81,12 @@ fn protocol(text: &str) -> Result<PortProtocol, String> {
         "tcp" => Ok(PortProtocol::Tcp),
         "udp" => Ok(PortProtocol::Udp),
         "sctp" => Ok(PortProtocol::Sctp),
-        other => Err(format!("protocol {other:?} is unknown; there are tcp, udp and sctp")),
+        other => Err(format!("protocol {other:?} is unknown; valid values: tcp, udp and sctp")),
     }
 }
 
-/// `*:8080->80/tcp`; `80/tcp` when the number is the managers' to give, or the nodes'.
+/// Formats a port as `*:8080->80/tcp`, or as `80/tcp` if the published port is assigned
+/// automatically.
 pub(in crate::command) fn published(port: &PortSpec) -> String {
     let host = if port.host_ip.is_empty() { "*" } else { &port.host_ip };
     let target = format!("{}/{}", port.target_port, port.protocol());
@@ -93,13 +97,13 @@ pub(in crate::command) fn published(port: &PortSpec) -> String {
     }
 }
 
-/// The same port of the container.
+/// Returns whether two ports have the same container port and protocol.
 fn same_target(one: &PortSpec, other: &PortSpec) -> bool {
     (one.target_port, one.protocol) == (other.target_port, other.protocol)
 }
 
-/// Whether one is published in the other's place: at its port of the nodes, or, where both leave the number open, in the same
-/// way. Else there are both, as in Docker.
+/// Returns whether `new` replaces `old`: they use the same host port, or both are auto-assigned
+/// with the same target and mode. Otherwise both are kept, as in Docker.
 pub(super) fn replaces(new: &PortSpec, old: &PortSpec) -> bool {
     let is_of_other_family =
         matches!((&*new.host_ip, &*old.host_ip), ("0.0.0.0", "::") | ("::", "0.0.0.0"));
@@ -109,14 +113,16 @@ pub(super) fn replaces(new: &PortSpec, old: &PortSpec) -> bool {
     }
 }
 
-/// A port of the container, as it is named to be published no more: `80`, `53/udp`, or what
-/// published it.
+/// The container ports selected by `--publish-rm`: `80`, `53/udp` or a full `--publish` value.
 #[derive(Debug, Clone)]
 pub(in crate::command::service) struct Target(Vec<PortSpec>);
 
 impl Target {
+    /// Parses a `--publish-rm` value.
+    ///
     /// # Errors
-    /// No port.
+    ///
+    /// Returns an error if the value is not a valid port specification.
     pub(in crate::command::service) fn parse(text: &str) -> Result<Self, String> {
         parse(text).map(|published| Self(published.0))
     }
@@ -139,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_that_is_added_takes_the_place_of_one_with_its_number() {
+    fn added_port_replaces_same_published_port() {
         let port = |text| parse(text).unwrap().0.remove(0);
         for (new, old, is_replaced) in [
             ("8090:80", "8080:80", false),
@@ -156,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn both_forms_are_read() {
+    fn parses_short_and_long_syntax() {
         let short = &parse("8080:80").unwrap().0[0];
         assert_eq!((short.published_port, short.target_port), (8080, 80));
         assert_eq!(short.mode(), PublishMode::Ingress);
@@ -187,21 +193,21 @@ mod tests {
     }
 
     #[test]
-    fn a_header_before_connections_is_asked_for_by_the_long_form_and_of_tcp() {
+    fn proxy_protocol_requires_long_syntax_and_tcp() {
         let begins = |text: &str| parse(text).map(|published| published.0[0].proxy_protocol);
         assert_eq!(begins("8080:80"), Ok(false));
         assert_eq!(begins("target=80,proxy-protocol=true"), Ok(true));
         assert_eq!(begins("target=80,proxy-protocol=false,protocol=udp"), Ok(false));
         assert!(begins("target=80,proxy-protocol=yes").unwrap_err().contains("true nor false"));
-        // Whatever the order.
+        // The order of the fields does not matter.
         for wrong in ["proxy-protocol=true,protocol=udp", "protocol=sctp,proxy-protocol=true"] {
             let error = begins(&format!("target=80,{wrong}")).unwrap_err();
-            assert!(error.contains("for tcp alone"), "{error}");
+            assert!(error.contains("requires tcp"), "{error}");
         }
     }
 
     #[test]
-    fn a_target_is_of_one_protocol() {
+    fn removal_target_matches_protocol() {
         let port = |text: &str| parse(text).unwrap().0[0].clone();
         assert!(Target::parse("80").unwrap().is_of(&port("8080:80")));
         assert!(Target::parse("8080:80").unwrap().is_of(&port("9090:80")));

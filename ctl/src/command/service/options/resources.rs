@@ -1,4 +1,4 @@
-//! How much a task may use, and how much is kept for it.
+//! Service flags for resource limits and reservations.
 
 use clap::Args;
 use shoal_proto::v1::{ContainerLimits, GenericReservation, Resources, TaskSpec};
@@ -6,25 +6,25 @@ use shoal_proto::v1::{ContainerLimits, GenericReservation, Resources, TaskSpec};
 use super::{edit, put};
 use crate::command::container::limits::{bytes, cpus};
 
-/// Limits and reservations.
+/// Resource limit and reservation flags.
 #[derive(Debug, Args)]
 pub(super) struct Amounts {
-    /// CPUs that a task may use: 1.5; 0: no limit
+    /// Limit CPUs per task (e.g. "1.5"); 0 for unlimited
     #[arg(long, value_name = "NUMBER", value_parser = cpus_or_none)]
     limit_cpu: Option<i64>,
-    /// Memory that a task may use: 512m; 0: no limit
+    /// Limit memory per task (e.g. "512m"); 0 for unlimited
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
     limit_memory: Option<i64>,
-    /// Processes and threads that a task may have; 0: no limit
+    /// Limit processes and threads per task; 0 for unlimited
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(i64).range(0..))]
     limit_pids: Option<i64>,
-    /// CPUs that are kept for a task
+    /// Reserve CPUs for each task
     #[arg(long, value_name = "NUMBER", value_parser = cpus_or_none)]
     reserve_cpu: Option<i64>,
-    /// Memory that is kept for a task
+    /// Reserve memory for each task
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
     reserve_memory: Option<i64>,
-    /// Generic resources that are kept for a task: KIND=NUMBER
+    /// Reserve a generic resource for each task
     #[arg(long, alias = "generic-resource-add", value_name = "KIND=NUMBER", value_parser = generic)]
     generic_resource: Vec<GenericReservation>,
 }
@@ -38,7 +38,7 @@ fn generic(text: &str) -> Result<GenericReservation, String> {
         let count = count.parse().ok().filter(|count| *count > 0)?;
         (!kind.is_empty()).then(|| GenericReservation { kind: kind.to_owned(), count })
     });
-    read.ok_or_else(|| format!("{text:?} is not KIND=NUMBER such as gpu=2"))
+    read.ok_or_else(|| format!("invalid generic resource {text:?}: expected KIND=NUMBER, such as gpu=2"))
 }
 
 impl Amounts {

@@ -1,4 +1,4 @@
-//! What happens when a task has ended.
+//! Service flags for the restart policy.
 
 use std::time::Duration;
 
@@ -9,19 +9,19 @@ use shoal_proto::v1::{RestartCondition, RestartPolicy};
 
 use super::edit;
 
-/// When it is started again.
+/// Restart policy flags.
 #[derive(Debug, Args)]
 pub(super) struct Restart {
-    /// When a task that has ended is replaced [default: any; of a job on-failure]
+    /// Restart a task when the condition is met [default: any, or on-failure for jobs]
     #[arg(long, value_enum, value_name = "CONDITION")]
     restart_condition: Option<Condition>,
-    /// Wait before that, up to 24h; it doubles with each failure in a row
+    /// Delay before a restart (up to 24h); doubles with each consecutive failure
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     restart_delay: Option<Duration>,
-    /// Give up after so many in the window; 0: never
+    /// Maximum number of restarts within the window before giving up; 0 for unlimited
     #[arg(long, value_name = "TIMES")]
     restart_max_attempts: Option<u32>,
-    /// The window; without one, all count
+    /// Window over which restart attempts are counted [default: unbounded]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     restart_window: Option<Duration>,
 }
@@ -34,7 +34,7 @@ enum Condition {
 }
 
 impl Restart {
-    /// Whether a task is to be started again also when it has ended well.
+    /// Returns whether `--restart-condition any` is set.
     pub(super) fn is_for_ever(&self) -> bool {
         matches!(self.restart_condition, Some(Condition::Any))
     }

@@ -1,4 +1,4 @@
-//! How tasks are replaced by ones of another spec, forwards and back.
+//! Service flags that configure rolling updates and rollbacks.
 
 use std::time::Duration;
 
@@ -9,54 +9,54 @@ use shoal_proto::v1::{UpdateConfig, UpdateFailureAction, UpdateOrder};
 
 use super::edit;
 
-/// Towards a new spec.
+/// The `--update-*` flags.
 #[derive(Debug, Args)]
 pub(super) struct Forwards {
-    /// Tasks replaced at the same time; 0: all [default: 1]
+    /// Maximum number of tasks updated simultaneously; 0 for all [default: 1]
     #[arg(long, value_name = "NUMBER")]
     update_parallelism: Option<u64>,
-    /// Time between a replaced task's start and the next one's turn
+    /// Delay between task updates
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     update_delay: Option<Duration>,
-    /// Whether the old task ends before the new one starts, or after it runs [default: stop-first]
+    /// Whether to stop the old task before or after starting the new one [default: stop-first]
     #[arg(long, value_enum, value_name = "ORDER")]
     update_order: Option<Order>,
-    /// How long a new task must run to count as good [default: 5s]
+    /// Duration after each task update to monitor for failure [default: 5s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     update_monitor: Option<Duration>,
-    /// What is done when too many new tasks fail [default: pause]
+    /// Action on update failure [default: pause]
     #[arg(long, value_enum, value_name = "ACTION")]
     update_failure_action: Option<Action>,
-    /// Part of the tasks that may fail, from 0 to 1
+    /// Failure rate to tolerate during an update (0 to 1)
     #[arg(long, value_name = "RATIO", value_parser = ratio)]
     update_max_failure_ratio: Option<f64>,
-    /// Without a task that gets further for so long, the update has failed [default: 10m]
+    /// Fail the update if no task makes progress for this long [default: 10m]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     update_progress_deadline: Option<Duration>,
 }
 
-/// Back to the spec before.
+/// The `--rollback-*` flags.
 #[derive(Debug, Args)]
 pub(super) struct Backwards {
-    /// Tasks replaced at the same time; 0: all [default: 1]
+    /// Maximum number of tasks rolled back simultaneously; 0 for all [default: 1]
     #[arg(long, value_name = "NUMBER")]
     rollback_parallelism: Option<u64>,
-    /// Time between a replaced task's start and the next one's turn
+    /// Delay between task rollbacks
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     rollback_delay: Option<Duration>,
-    /// Whether the old task ends before the new one starts, or after it runs [default: stop-first]
+    /// Whether to stop the old task before or after starting the new one [default: stop-first]
     #[arg(long, value_enum, value_name = "ORDER")]
     rollback_order: Option<Order>,
-    /// How long a new task must run to count as good [default: 5s]
+    /// Duration after each task rollback to monitor for failure [default: 5s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     rollback_monitor: Option<Duration>,
-    /// What is done when too many new tasks fail [default: pause]
+    /// Action on rollback failure [default: pause]
     #[arg(long, value_enum, value_name = "ACTION")]
     rollback_failure_action: Option<BackAction>,
-    /// Part of the tasks that may fail, from 0 to 1
+    /// Failure rate to tolerate during a rollback (0 to 1)
     #[arg(long, value_name = "RATIO", value_parser = ratio)]
     rollback_max_failure_ratio: Option<f64>,
-    /// Without a task that gets further for so long, the rollback has failed [default: 10m]
+    /// Fail the rollback if no task makes progress for this long [default: 10m]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     rollback_progress_deadline: Option<Duration>,
 }
@@ -74,7 +74,7 @@ enum Action {
     Rollback,
 }
 
-/// A rollback has nothing to go back to.
+/// Failure actions for a rollback, which cannot itself be rolled back.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum BackAction {
     Pause,
@@ -84,11 +84,11 @@ enum BackAction {
 fn ratio(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(ratio) if (0.0..=1.0).contains(&ratio) => Ok(ratio),
-        _ => Err(format!("{text:?} is not a number from 0 to 1 such as 0.2")),
+        _ => Err(format!("invalid ratio {text:?}: expected a number from 0 to 1, such as 0.2")),
     }
 }
 
-/// What was given, of either.
+/// The values of either the update flags or the rollback flags.
 struct Given {
     parallelism: Option<u64>,
     delay: Option<Duration>,

@@ -1,4 +1,4 @@
-//! When a job is run again and again.
+//! Service flags for scheduled jobs.
 
 use std::time::Duration;
 
@@ -8,20 +8,20 @@ use shoal_proto::api::time::proto_duration;
 use shoal_proto::units::duration;
 use shoal_proto::v1::{ConcurrencyPolicy, Schedule};
 
-/// The schedule.
+/// Job schedule flags.
 #[derive(Debug, Args)]
 pub(super) struct When {
-    /// Run the job at these times: "*/5 * * * *", or @hourly and the like; empty: no more
+    /// Cron schedule (e.g. "*/5 * * * *" or @hourly); an empty value removes the schedule
     #[arg(long, value_name = "CRON")]
     schedule: Option<String>,
-    /// Where it is that time: Europe/Berlin [default: UTC]
+    /// Time zone of the schedule (e.g. Europe/Berlin) [default: UTC]
     #[arg(long, value_name = "ZONE")]
     time_zone: Option<String>,
-    /// What is done when a run is due and another goes on: leave it out, run both, or end the
-    /// other [default: forbid]
+    /// Action if the previous run is still active: skip the new run, run both, or stop the previous
+    /// run [default: forbid]
     #[arg(long, value_enum, value_name = "POLICY")]
     concurrency: Option<Concurrency>,
-    /// Leave out a run that is late by more [default: it is made up for, once]
+    /// Skip a run that is late by more than this [default: catch up with one run]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     starting_deadline: Option<Duration>,
 }
@@ -50,8 +50,8 @@ impl When {
         let Some(schedule) = schedule else {
             if is_more {
                 bail!(
-                    "--time-zone, --concurrency and --starting-deadline are of a schedule; set one \
-                     with --schedule"
+                    "--time-zone, --concurrency and --starting-deadline require a schedule; set \
+                     one with --schedule"
                 );
             }
             return Ok(());

@@ -1,14 +1,17 @@
-//! A command as one option's value.
+//! Parses a command line passed as a single option value.
 
-/// Words, as a shell splits them.
+/// Arguments split with shell quoting rules.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::command::service) struct Words(pub(in crate::command::service) Vec<String>);
 
 impl Words {
+    /// Splits `text` into arguments.
+    ///
     /// # Errors
-    /// It ends inside quotes.
+    ///
+    /// Returns an error if a quote is not closed.
     pub(in crate::command::service) fn parse(text: &str) -> Result<Self, String> {
-        shlex::split(text).map(Self).ok_or_else(|| format!("{text:?} ends inside quotes"))
+        shlex::split(text).map(Self).ok_or_else(|| format!("unterminated quote in {text:?}"))
     }
 }
 
@@ -17,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_split_as_a_shell_does() {
+    fn splits_like_a_shell() {
         let words = Words::parse(r#"sh -c "echo 'a b'""#).unwrap();
         assert_eq!(words.0, ["sh", "-c", "echo 'a b'"]);
         assert!(Words::parse("").unwrap().0.is_empty());

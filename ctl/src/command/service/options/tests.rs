@@ -1,4 +1,4 @@
-//! What options make of a spec.
+//! Tests how service flags modify a spec.
 
 use clap::Parser;
 use shoal_proto::v1::{
@@ -47,7 +47,7 @@ fn without_options_nothing_changes() {
 }
 
 #[test]
-fn only_what_is_given_changes() {
+fn changes_only_specified_fields() {
     let mut spec = replicated();
     apply(&mut spec, "--replicas 3 -e A=1 -e B=2 --limit-memory 64m -p 8080:80").unwrap();
     apply(&mut spec, "--env-add A=3 --restart-condition on-failure -p 9090:80 -p 53:53/udp")
@@ -68,19 +68,19 @@ fn only_what_is_given_changes() {
 }
 
 #[test]
-fn what_the_mode_has_no_use_for_is_refused() {
+fn rejects_flags_invalid_for_mode() {
     let mut global = service(Mode::Global(GlobalMode {}));
     assert!(apply(&mut global, "--replicas 3").is_err());
     assert!(apply(&mut replicated(), "--max-concurrent 3").is_err());
     assert!(apply(&mut replicated(), "--time-zone Europe/Berlin").is_err());
     let mut job = service(Mode::GlobalJob(GlobalJobMode {}));
     let refused = apply(&mut job, "--restart-condition any").unwrap_err().to_string();
-    assert!(refused.contains("a task of a global job that has ended well"), "{refused}");
+    assert!(refused.contains("is not valid for a global job"), "{refused}");
     apply(&mut job, "--restart-condition on-failure").unwrap();
 }
 
 #[test]
-fn names_are_resolved_as_asked_for() {
+fn applies_dns_flags() {
     let mut spec = replicated();
     apply(&mut spec, "--dns 192.0.2.53 --dns-search a.example --dns-option ndots:2").unwrap();
     apply(&mut spec, "--dns-add 2001:DB8::53 --dns 192.0.2.53 --dns-opt ndots:1 --dns-opt use-vc")

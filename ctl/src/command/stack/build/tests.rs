@@ -18,7 +18,7 @@ fn folders(folder: &Path) {
 }
 
 #[test]
-fn all_that_is_missing_is_told_with_its_line() {
+fn reports_all_missing_inputs_with_locations() {
     let folder = tempfile::tempdir().unwrap();
     folders(folder.path());
     fs::remove_dir_all(folder.path().join("web")).unwrap();
@@ -27,7 +27,7 @@ fn all_that_is_missing_is_told_with_its_line() {
     let error =
         build::jobs(&source, &stack, &chosen(&stack, &[], false).unwrap()).unwrap_err().to_string();
     for words in [
-        "compose.yml:4:12: services.web.build: can't read the folder",
+        "compose.yml:4:12: services.web.build: cannot read directory",
         "services.worker.build: there is no Dockerfile in",
     ] {
         assert!(error.contains(words), "{words}: {error}");
@@ -35,7 +35,7 @@ fn all_that_is_missing_is_told_with_its_line() {
 }
 
 #[test]
-fn a_file_gives_its_builds_no_rights_on_the_host_by_itself() {
+fn compose_file_alone_cannot_grant_insecure_entitlement() {
     use clap::Parser;
 
     #[derive(Parser)]

@@ -14,7 +14,8 @@ use crate::command::build::secret;
 use crate::command::stack::writable_dirs::Written;
 use crate::host::untrusted_path::Foreign;
 
-/// The folders whose links lead none of these builds anywhere.
+/// Returns the directories whose symlinks these builds must not trust: build contexts and writable
+/// mounts.
 pub(in crate::command::stack) fn foreign(stack: &Stack, builds: &[&ServiceBuild]) -> Foreign {
     let contexts =
         builds.iter().flat_map(|build| build.additional_contexts.values().chain([&build.context]));
@@ -60,7 +61,7 @@ fn open(build: &ServiceBuild, foreign: &Foreign) -> anyhow::Result<(Script, Sour
         text: Some(text),
         ignore: None,
     });
-    // What the file does not say is one of the usual names.
+    // The default name also allows the fallbacks, such as `Containerfile`.
     let file = build.dockerfile.as_deref().filter(|name| *name != "Dockerfile");
     if is_address(&build.context) {
         let there = || Script { name: file.unwrap_or_default().to_owned(), ..Script::default() };
@@ -79,7 +80,7 @@ fn open(build: &ServiceBuild, foreign: &Foreign) -> anyhow::Result<(Script, Sour
     Ok((script, source))
 }
 
-/// A path as people in this folder would write it.
+/// Formats `path` relative to the working directory if it is inside it.
 fn from_here(path: &Path) -> String {
     let here = env::current_dir().unwrap_or_else(|_| PathBuf::from("/"));
     path.strip_prefix(here).unwrap_or(path).display().to_string()

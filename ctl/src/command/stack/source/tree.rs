@@ -1,4 +1,4 @@
-//! Reads a file, or a folder with all that is in it, to carry it to the nodes.
+//! Reads a file or directory tree into memory so that it can be copied to the nodes.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -15,13 +15,13 @@ use shoal_proto::v1::{FileEntry, FileTree};
 
 use crate::host::untrusted_path::Found;
 
-/// What is told of a file beside its path, at the most.
+/// Upper bound in bytes on an entry's encoded metadata, excluding its path.
 const HEAD: usize = 48;
 
-/// A file or a folder; links below it are kept.
+/// Reads a file or directory, preserving the symlinks inside it.
 ///
-/// A container may have the folder as well: what it puts in the place of a file or folder meanwhile leads nowhere else, and
-/// no device is opened.
+/// A container may modify the directory concurrently. Symlinks swapped in are never followed, and
+/// devices are never opened.
 pub(super) fn read(found: &Found) -> Result<FileTree, TreeError> {
     let mut reader = Reader { entries: Vec::new(), left: MAX_TREE_SIZE };
     let failed = |error: io::Error| unreadable(&found.real, &error);
@@ -37,17 +37,17 @@ pub(super) fn read(found: &Found) -> Result<FileTree, TreeError> {
 }
 
 fn unreadable(path: &Path, error: &io::Error) -> TreeError {
-    TreeError::Unreadable { why: format!("can't read {}: {error}", path.display()) }
+    TreeError::Unreadable { why: format!("cannot read {}: {error}", path.display()) }
 }
 
 struct Reader {
     entries: Vec<FileEntry>,
-    /// Bytes that may still come.
+    /// Remaining size budget in bytes.
     left: usize,
 }
 
 impl Reader {
-    /// A folder with what is in it. `name`: its path in the tree.
+    /// Adds a directory recursively. `name` is its path within the tree.
     fn add_folder(&mut self, folder: &Folder, path: &Path, name: &Path) -> Result<(), TreeError> {
         let failed = |error: io::Error| unreadable(path, &error);
         self.push(&folder.stat().map_err(failed)?, name, None)?;
@@ -59,7 +59,7 @@ impl Reader {
                 names.push(own.to_owned());
             }
         }
-        // The same folder is the same tree, whatever order its names come in.
+        // Sort so that the tree does not depend on directory order.
         names.sort();
         names.iter().try_for_each(|own| self.add(folder, own, &path.join(own), &name.join(own)))
     }
@@ -87,7 +87,7 @@ impl Reader {
         }
     }
 
-    /// What is open as a file; none: it is something else.
+    /// Adds an opened file. `Ok(None)` means that it is not a regular file.
     fn add_file(
         &mut self,
         opened: io::Result<Option<File>>,
@@ -102,12 +102,12 @@ impl Reader {
             return Err(TreeError::TooLarge);
         }
         let mut data = Vec::new();
-        // It may grow meanwhile.
+        // The file may grow while it is being read.
         file.take(self.left as u64 + 1).read_to_end(&mut data).map_err(failed)?;
         self.push(&found, name, Some(Content::Data(data)))
     }
 
-    #[allow(clippy::unnecessary_cast)] // they differ between machines
+    #[allow(clippy::unnecessary_cast)] // the field types vary by architecture
     fn push(
         &mut self,
         found: &Stat,
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_has_what_is_in_a_folder_and_is_the_same_when_that_is() {
+    fn digest_depends_on_content_not_timestamps() {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name);
         fs::create_dir(path("b")).unwrap();
@@ -161,13 +161,13 @@ mod tests {
         assert_eq!(tree.entries[1].content, Some(Content::Link(b"/etc/passwd".to_vec())));
         let file = File::options().write(true).open(path("b/one")).unwrap();
         file.set_modified(UNIX_EPOCH + Duration::from_secs(1)).unwrap();
-        assert_eq!(tree_digest(&read(folder.path()).unwrap()), tree_digest(&tree), "a new time");
+        assert_eq!(tree_digest(&read(folder.path()).unwrap()), tree_digest(&tree), "a new mtime must not change the digest");
         fs::write(path("b/one"), "2").unwrap();
-        assert_ne!(tree_digest(&read(folder.path()).unwrap()), tree_digest(&tree), "new data");
+        assert_ne!(tree_digest(&read(folder.path()).unwrap()), tree_digest(&tree), "new data must change the digest");
     }
 
     #[test]
-    fn what_is_too_much_or_no_file_is_not_carried() {
+    fn rejects_oversized_trees_and_special_files() {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name);
         fs::write(path("most"), vec![0; MAX_TREE_SIZE - HEAD]).unwrap();
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_is_swapped_for_a_link_shows_nothing_outside() {
+    fn symlink_swap_cannot_expose_outside_files() {
         use std::sync::atomic::{AtomicBool, Ordering};
 
         use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -200,7 +200,7 @@ mod tests {
                 }
             });
             for _ in 0..5000 {
-                // It ends where it meets the link.
+                // The read may fail when it hits the symlink.
                 let entries = read(&at("app")).map_or(Vec::new(), |tree| tree.entries);
                 let outside = Some(Content::Data(b"outside".to_vec()));
                 shown += entries.iter().filter(|entry| entry.content == outside).count();

@@ -25,13 +25,13 @@ impl Host {
         Self { _dir: dir, top }
     }
 
-    /// A target that begins with a slash is one from the top.
+    /// Creates a symlink. An absolute target is relative to the fixture's root.
     fn link(&self, name: &str, target: &str) {
         let target = target.strip_prefix('/').map_or(target.into(), |rest| self.top.join(rest));
         symlink(target, self.top.join(name)).unwrap();
     }
 
-    /// None: it is refused.
+    /// Reads a file, or returns `None` if it is rejected as a symlink escape.
     fn read(&self, path: impl AsRef<Path>) -> Option<String> {
         match walk(&self.top.join(path), How::Follow, self) {
             Err(error) if leads_out(&error) => None,
@@ -41,7 +41,7 @@ impl Host {
 }
 
 #[test]
-fn a_link_is_followed_as_far_as_whoever_may_have_made_it_comes_himself() {
+fn symlinks_stay_within_their_untrusted_directory() {
     for (link, target, path, read) in [
         ("link", "other", "link/file", Some("other")),
         ("link", "/app/data", "link/../../other/file", Some("other")),
@@ -63,7 +63,7 @@ fn a_link_is_followed_as_far_as_whoever_may_have_made_it_comes_himself() {
 }
 
 #[test]
-fn it_is_the_same_from_a_folder_that_is_open() {
+fn rules_apply_through_proc_fd_paths() {
     let host = Host::new();
     host.link("app/data/out", "/file");
     let open = hold(CWD, host.top.join("app/data").as_os_str()).unwrap();
@@ -72,7 +72,7 @@ fn it_is_the_same_from_a_folder_that_is_open() {
 }
 
 #[test]
-fn no_folder_is_made_where_no_link_may_lead() {
+fn creates_no_directories_through_escaping_symlinks() {
     let host = Host::new();
     host.link("app/out", "../other");
     let make = |path: &str| walk(&host.top.join(path), How::MakeFolders, &host);
@@ -82,7 +82,7 @@ fn no_folder_is_made_where_no_link_may_lead() {
 }
 
 #[test]
-fn a_folder_that_is_swapped_for_a_link_leads_nowhere_else() {
+fn symlink_swap_cannot_escape() {
     let host = Host::new();
     host.link("app/link", "../other");
     let (one, other) = (host.top.join("app/data"), host.top.join("app/link"));
@@ -106,7 +106,7 @@ fn a_folder_that_is_swapped_for_a_link_leads_nowhere_else() {
 }
 
 #[test]
-fn a_pipe_in_a_foreign_folder_is_not_opened() {
+fn fifo_in_untrusted_directory_is_not_opened() {
     let host = Host::new();
     let pipe = host.top.join("app/pipe");
     rustix::fs::mknodat(CWD, &pipe, FileType::Fifo, Mode::RWXU, 0).unwrap();

@@ -1,4 +1,5 @@
-//! Addresses of one network, while services and tasks come and go and some ask for one of their own.
+//! Property tests for dynamic and static address allocation as services and tasks are added and
+//! removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,10 +16,10 @@ use crate::testing::{
 };
 
 const NET: NetworkId = NetworkId::from_bits(1);
-/// Addresses of the network that can be given, the gateway's with them.
+/// Number of usable addresses in the network, including the gateway.
 const ALL: usize = 14;
 
-/// Services 1 and 2 have an address of their own on the network, 3 has none.
+/// Creates a service on the network. Services 1 and 2 use a VIP; service 3 does not.
 fn on_net(number: u128) -> Service {
     let mut service = service(number, &format!("web-{number}"), 1);
     task_spec_of(&mut service).networks = vec![attached(&network(1, "net", "10.9.0.0/28"))];
@@ -32,7 +33,7 @@ fn asked_for(task: &Task) -> Option<IpAddr> {
     task.spec.networks[0].address.parse().ok()
 }
 
-/// What each task and service has.
+/// Returns the address allocated to each task and service.
 fn given(cluster: &Cluster) -> BTreeMap<Key, IpAddr> {
     let tasks = cluster.store.tasks().filter(|task| task.holds_resources());
     let tasks = tasks.filter_map(|task| {
@@ -58,7 +59,7 @@ fn assert_right(cluster: &Cluster, before: &BTreeMap<Key, IpAddr>) {
     let is_full = held.len() == ALL;
     for service in cluster.store.services().filter(|service| service.vips.is_empty()) {
         let wants_none = service.spec.endpoint_mode() == EndpointMode::Dnsrr;
-        assert!(wants_none || is_full, "{} has no address of its own", service.spec.name);
+        assert!(wants_none || is_full, "{} has no VIP", service.spec.name);
     }
     for task in cluster.store.tasks().filter(|task| task.holds_resources()) {
         let asked = asked_for(task);
@@ -67,7 +68,7 @@ fn assert_right(cluster: &Cluster, before: &BTreeMap<Key, IpAddr>) {
                 let address = held.address.addr();
                 assert!(asked.is_none_or(|asked| asked == address), "{address}, not {asked:?}");
             }
-            // It waits for what somebody else has.
+            // A task may only wait if its address is in use or the network is full.
             None => {
                 assert_ne!(task.status.error, "");
                 let holder = asked.map(|asked| cluster.store.address_holder(NET, asked));
@@ -79,7 +80,7 @@ fn assert_right(cluster: &Cluster, before: &BTreeMap<Key, IpAddr>) {
 }
 
 #[test]
-fn addresses_are_given_once_stay_and_come_again() {
+fn addresses_are_unique_stable_and_reusable() {
     for_any(100, any::<u64>(), |seed| {
         let mut random = Lcg(seed);
         let mut allocator = Allocator::default();
@@ -114,7 +115,7 @@ fn addresses_are_given_once_stay_and_come_again() {
             allocate(&mut allocator, &mut cluster);
             assert_right(&cluster, &before);
         }
-        // What was freed comes again, all of it.
+        // All freed addresses can be allocated again.
         let all: Vec<TaskId> = cluster.store.tasks().map(|task| task.id).collect();
         all.into_iter().for_each(|task| drop(cluster.report(task, TaskState::Failed)));
         for _ in 0..ALL {

@@ -1,4 +1,4 @@
-//! Tasks of app share the network of vpn's, or the volumes of data's.
+//! Co-location tests: `app` shares the network namespace of `vpn` or the volumes of `data`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,10 +32,11 @@ fn newest<'a>(leader: &'a Leader, slot: &str) -> &'a Task {
     lookup::task(&leader.cluster.store, slot).expect("the slot has a task")
 }
 
-/// The newest task of the service's first slot that has one: which slots go is not said.
+/// Fails the newest task in the service's lowest live slot. Which slots survive scaling is
+/// unspecified.
 fn fail_any(leader: &mut Leader, service: &str) {
     let store = &leader.cluster.store;
-    let id = store.service_by_name(service).expect("the stack has it").id;
+    let id = store.service_by_name(service).expect("the service exists").id;
     let slot = store.service_tasks(id).filter(|task| task.is_live()).map(|task| task.slot).min();
     if let Some(slot) = slot {
         leader.fail(&format!("{service}.{}", slot.0));
@@ -43,31 +44,31 @@ fn fail_any(leader: &mut Leader, service: &str) {
 }
 
 fn drain(leader: &mut Leader, node: NodeId) {
-    let mut drained = Node::clone(leader.cluster.store.node(node).expect("it is there"));
+    let mut drained = Node::clone(leader.cluster.store.node(node).expect("the node exists"));
     drained.spec.set_availability(NodeAvailability::Drain);
     let events = leader.cluster.put(drained);
     leader.control.observe(&leader.cluster.store, &events);
 }
 
-/// Each runs beside the one whose network it shares, and that runs too.
+/// Asserts that each `app` task is on the same node as its running `vpn` provider.
 #[track_caller]
 fn assert_together(leader: &Leader, case: &str) {
     let store = &leader.cluster.store;
     let running = |name: &str| {
-        let service = store.service_by_name(name).expect("the stack has it");
+        let service = store.service_by_name(name).expect("the service exists");
         let tasks = store.service_tasks(service.id).filter(|task| task.is_live());
         tasks.map(|task| (task.id, task.clone())).collect::<BTreeMap<TaskId, _>>()
     };
     let vpn = running("t_vpn");
     for app in running("t_app").values() {
         let [companion] = &app.companions[..] else { panic!("{case}: {app:#?}") };
-        let companion = vpn.get(&companion.task).unwrap_or_else(|| panic!("{case}: it has gone"));
+        let companion = vpn.get(&companion.task).unwrap_or_else(|| panic!("{case}: the provider is not live"));
         assert_eq!((app.node, companion.state()), (companion.node, TaskState::Running), "{case}");
     }
 }
 
 #[test]
-fn whoever_shares_a_network_goes_where_it_is_and_is_made_anew_with_it() {
+fn network_dependent_is_colocated_and_replaced_with_provider() {
     let mut leader = Leader::new(4);
     leader.deploy(&spec());
     leader.settle();
@@ -78,12 +79,12 @@ fn whoever_shares_a_network_goes_where_it_is_and_is_made_anew_with_it() {
     let before = ["t_app.1", "t_app.2"].map(|slot| newest(&leader, slot).id);
     leader.fail("t_vpn.1");
     leader.settle();
-    leader.assert_as_wanted("one has failed");
-    assert_together(&leader, "one has failed");
+    leader.assert_as_wanted("provider failed");
+    assert_together(&leader, "provider failed");
     let now = ["t_app.1", "t_app.2"].map(|slot| newest(&leader, slot).id);
-    assert!(now[0] != before[0] && now[1] == before[1], "only the one that was alone");
+    assert!(now[0] != before[0] && now[1] == before[1], "only the failed provider's dependent is replaced");
 
-    let node = newest(&leader, "t_vpn.1").node.expect("it runs");
+    let node = newest(&leader, "t_vpn.1").node.expect("the task is running");
     drain(&mut leader, node);
     leader.settle();
     leader.assert_as_wanted("drained");
@@ -91,7 +92,7 @@ fn whoever_shares_a_network_goes_where_it_is_and_is_made_anew_with_it() {
 }
 
 #[test]
-fn whoever_shares_a_network_waits_for_the_next_of_its_own_slot() {
+fn network_dependent_waits_for_provider_in_same_slot() {
     let mut leader = Leader::new(4);
     let mut spec = spec();
     let delay = Some(proto_duration(Duration::from_secs(5)));
@@ -108,7 +109,7 @@ fn whoever_shares_a_network_waits_for_the_next_of_its_own_slot() {
     }
 }
 
-/// Tasks of app have the volumes of data's.
+/// Returns a stack in which `app` uses the volumes of `data`.
 fn with_volumes() -> shoal_proto::v1::StackSpec {
     let mut spec = stack_spec("t", &["data", "app"]);
     let from = VolumesFrom { service: "t_data".to_owned(), read_only: false };
@@ -117,7 +118,7 @@ fn with_volumes() -> shoal_proto::v1::StackSpec {
 }
 
 #[test]
-fn whoever_has_anothers_volumes_goes_where_they_are_and_outlives_the_other() {
+fn volume_dependent_is_colocated_and_outlives_provider() {
     let mut leader = Leader::new(4);
     let mut spec = with_volumes();
     leader.deploy(&spec);
@@ -125,7 +126,7 @@ fn whoever_has_anothers_volumes_goes_where_they_are_and_outlives_the_other() {
     leader.assert_as_wanted("deployed");
     let place = |leader: &Leader, slot: &str| {
         let task = newest(leader, slot);
-        (task.id, task.node.expect("it has a place"))
+        (task.id, task.node.expect("the task is scheduled"))
     };
     let (app, node) = place(&leader, "t_app.1");
     assert_eq!(place(&leader, "t_data.1").1, node);
@@ -140,9 +141,9 @@ fn whoever_has_anothers_volumes_goes_where_they_are_and_outlives_the_other() {
         }
         leader.settle();
         leader.assert_as_wanted(case);
-        assert_eq!(place(&leader, "t_app.1"), (app, node), "{case}: it goes on");
+        assert_eq!(place(&leader, "t_app.1"), (app, node), "{case}: the dependent keeps running");
         let next = place(&leader, "t_data.1");
-        assert!(next.0 != data && next.1 == node, "{case}: the next has the volumes");
+        assert!(next.0 != data && next.1 == node, "{case}: the replacement inherits the volumes");
     }
 
     drain(&mut leader, node);
@@ -151,7 +152,7 @@ fn whoever_has_anothers_volumes_goes_where_they_are_and_outlives_the_other() {
     let (next, elsewhere) = place(&leader, "t_app.1");
     assert!(next != app && elsewhere != node && place(&leader, "t_data.1").1 == elsewhere);
 
-    // Both run at once, with the same volumes.
+    // With start-first, the old and new tasks briefly share the volumes.
     let mut update = UpdateConfig::default();
     update.set_order(UpdateOrder::StartFirst);
     declared(&mut spec, "data").update = Some(update);
@@ -159,11 +160,11 @@ fn whoever_has_anothers_volumes_goes_where_they_are_and_outlives_the_other() {
     leader.deploy(&spec);
     leader.settle();
     leader.assert_as_wanted("start first");
-    assert_eq!(place(&leader, "t_app.1").0, next, "it goes on");
+    assert_eq!(place(&leader, "t_app.1").0, next, "the dependent keeps running");
 }
 
 #[test]
-fn volumes_outlive_what_has_done_its_work_and_nobody_waits_for_none() {
+fn volume_dependent_runs_with_completed_or_scaled_down_provider() {
     let mut leader = Leader::new(2);
     let mut spec = with_volumes();
     let restart = RestartPolicy { condition: RestartCondition::None.into(), ..Default::default() };
@@ -182,16 +183,16 @@ fn volumes_outlive_what_has_done_its_work_and_nobody_waits_for_none() {
     declared(&mut spec, "data").mode = replicas(0);
     leader.deploy(&spec);
     leader.settle();
-    leader.assert_as_wanted("without any");
+    leader.assert_as_wanted("provider scaled to zero");
     declared(&mut spec, "data").mode = replicas(1);
     leader.deploy(&spec);
     leader.settle();
     let has = |leader: &Leader| newest(leader, "t_app.1").companions.first().map(|one| one.task);
-    assert_eq!(has(&leader), Some(newest(&leader, "t_data.1").id), "it has one again");
+    assert_eq!(has(&leader), Some(newest(&leader, "t_data.1").id), "the dependent has a provider again");
 }
 
 #[test]
-fn a_slot_that_is_taken_away_and_back_at_once_has_other_volumes() {
+fn recreated_slot_gets_new_volumes() {
     let mut leader = Leader::new(1);
     let mut spec = with_volumes();
     leader.deploy(&spec);
@@ -208,20 +209,20 @@ fn a_slot_that_is_taken_away_and_back_at_once_has_other_volumes() {
     assert_eq!(has, [Some(newest(&leader, "t_data.1").id)]);
 }
 
-/// Where tasks of the service run that are to go on, and how many there are to be.
+/// Returns the nodes with live tasks of the service, and its desired task count.
 fn hosts(leader: &Leader, service: &str) -> (BTreeSet<NodeId>, u64) {
     let store = &leader.cluster.store;
-    let service = store.service_by_name(service).expect("the stack has it");
+    let service = store.service_by_name(service).expect("the service exists");
     let live = store.service_tasks(service.id).filter(|task| task.is_live());
     let running = live.map(|task| {
         assert_eq!(task.state(), TaskState::Running, "{task:#?}");
-        task.node.expect("it runs")
+        task.node.expect("the task is running")
     });
     (running.collect(), counts(store, service).desired)
 }
 
 #[test]
-fn one_on_every_node_is_where_the_other_has_tasks_and_nowhere_else() {
+fn global_dependent_runs_only_on_provider_nodes() {
     for (mut spec, other) in [(spec(), "vpn"), (with_volumes(), "data")] {
         let mut leader = Leader::new(5);
         let global = Mode::Global(GlobalMode {});
@@ -240,7 +241,7 @@ fn one_on_every_node_is_where_the_other_has_tasks_and_nowhere_else() {
         leader.settle();
         assert_eq!(hosts(&leader, "t_app"), (before.clone(), 1), "{other} has failed");
 
-        drain(&mut leader, *before.first().expect("it has one"));
+        drain(&mut leader, *before.first().expect("the provider has a task"));
         leader.settle();
         let (after, _) = hosts(&leader, &full_name);
         assert!(after.is_disjoint(&before));
@@ -249,7 +250,7 @@ fn one_on_every_node_is_where_the_other_has_tasks_and_nowhere_else() {
 }
 
 #[test]
-fn two_that_a_third_one_shares_with_are_on_one_node() {
+fn providers_with_common_dependent_are_colocated() {
     for count in 1..=3 {
         let mut leader = Leader::new(4);
         let names = ["vpn", "data", "app"];
@@ -268,7 +269,7 @@ fn two_that_a_third_one_shares_with_are_on_one_node() {
 }
 
 #[test]
-fn volumes_go_with_their_slot() {
+fn volumes_follow_their_slot() {
     let mut leader = Leader::new(1);
     let mut spec = with_volumes();
     declared(&mut spec, "data").mode = replicas(2);
@@ -288,7 +289,7 @@ fn volumes_go_with_their_slot() {
 }
 
 #[test]
-fn each_run_of_a_job_has_volumes_of_its_own() {
+fn each_job_run_gets_new_volumes() {
     let mut leader = Leader::new(1);
     let mut spec = with_volumes();
     let data = declared(&mut spec, "data");
@@ -307,13 +308,13 @@ fn each_run_of_a_job_has_volumes_of_its_own() {
         app.id
     };
     let first = run(&mut leader, &spec);
-    assert_eq!(run(&mut leader, &spec), first, "nothing is new");
+    assert_eq!(run(&mut leader, &spec), first, "an unchanged deploy replaces nothing");
     set_image(&mut spec, "data", "data:2");
-    assert_ne!(run(&mut leader, &spec), first, "it has what the new run has left");
+    assert_ne!(run(&mut leader, &spec), first, "the dependent uses the new run's volumes");
 }
 
 #[test]
-fn whatever_happens_they_come_together_again() {
+fn colocation_converges_after_random_changes() {
     for seed in 0..15 {
         let mut random = Lcg(seed);
         let mut leader = Leader::new(3);
@@ -339,7 +340,7 @@ fn whatever_happens_they_come_together_again() {
         }
         leader.settle();
         assert_together(&leader, &format!("seed {seed}"));
-        // An update that met a failure stands still until somebody asks again.
+        // An update that hit a failure stays paused until the next update.
         ["vpn", "app"].iter().for_each(|name| set_image(&mut spec, name, "app:last"));
         leader.deploy(&spec);
         leader.settle();
@@ -349,14 +350,14 @@ fn whatever_happens_they_come_together_again() {
 }
 
 #[test]
-fn nobody_stays_beside_what_a_node_only_keeps() {
+fn dependent_leaves_node_with_dormant_provider() {
     for (mut spec, other) in [(spec(), "vpn"), (with_volumes(), "data")] {
         let mut leader = Leader::new(3);
         declared(&mut spec, other).mode =
             Some(ServiceMode { mode: Some(Mode::Global(GlobalMode {})) });
         leader.deploy(&spec);
         leader.settle();
-        let node = newest(&leader, "t_app.1").node.expect("it runs");
+        let node = newest(&leader, "t_app.1").node.expect("the task is running");
         let task = newest(&leader, &format!("t_{other}.1"));
         let mut status = task.status.clone();
         (status.container_id, status.lineage) = (task.id.to_string(), task.meta.created_version);

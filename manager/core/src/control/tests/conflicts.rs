@@ -1,4 +1,4 @@
-//! What becomes of a pass when somebody was faster than it.
+//! Tests for write conflicts between a control pass and other writers.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::store::{Conflict, Seen, Store};
 
 const SERVICES: [&str; 4] = ["a", "b", "c", "d"];
 
-/// A stack was deployed on two nodes, and a pass is decided and not committed.
+/// Deploys a stack on two nodes and runs one pass without committing it.
 fn decided() -> (Leader, Store, Vec<Change>) {
     let mut leader = Leader::new(2);
     leader.deploy(&stack_spec("app", &SERVICES));
@@ -22,15 +22,16 @@ fn decided() -> (Leader, Store, Vec<Change>) {
 
 fn refused(leader: &Leader, changes: &[Change]) -> Conflict {
     let mut store = leader.cluster.store.clone();
-    store.apply(store.version() + 1, changes.to_vec()).expect_err("somebody was faster")
+    store.apply(store.version() + 1, changes.to_vec()).expect_err("a concurrent write conflicts")
 }
 
-/// Somebody changes something first; what of the pass commits all the same, by service.
+/// Commits a conflicting change, then the rest of the pass. Returns the services whose tasks were
+/// committed.
 fn commit_what_is_left(change: impl FnOnce(&Store) -> Object) -> BTreeSet<String> {
     let (mut leader, store, changes) = decided();
     let events = leader.cluster.put(change(&store));
     let conflict = refused(&leader, &changes);
-    let left = leader.control.give_way(&store, changes, &conflict).expect("it is about a part");
+    let left = leader.control.give_way(&store, changes, &conflict).expect("the conflict affects only some services");
     leader.control.observe(&leader.cluster.store, &events);
     leader.commit(left);
     let tasks = leader.cluster.store.tasks().map(|task| task.service_name.to_string());
@@ -41,7 +42,7 @@ fn commit_what_is_left(change: impl FnOnce(&Store) -> Object) -> BTreeSet<String
 }
 
 #[test]
-fn a_conflict_over_a_service_holds_up_no_other() {
+fn service_conflict_does_not_block_other_services() {
     let committed = commit_what_is_left(|store| {
         let mut service = (**store.service_by_name("app_b").unwrap()).clone();
         crate::testing::spec_of(&mut service).sticky = true;
@@ -51,7 +52,7 @@ fn a_conflict_over_a_service_holds_up_no_other() {
 }
 
 #[test]
-fn a_node_that_is_emptied_meanwhile_holds_up_only_what_was_to_go_there() {
+fn concurrent_drain_blocks_only_tasks_for_that_node() {
     let committed = commit_what_is_left(|store| {
         let mut node = (**store.nodes().next().unwrap()).clone();
         node.spec.set_availability(NodeAvailability::Drain);
@@ -61,7 +62,7 @@ fn a_node_that_is_emptied_meanwhile_holds_up_only_what_was_to_go_there() {
 }
 
 #[test]
-fn what_is_seen_of_a_node_stands_against_no_pass() {
+fn node_observations_do_not_conflict() {
     let (mut leader, _, changes) = decided();
     let nodes: Vec<_> = leader.cluster.store.nodes().cloned().collect();
     for node in nodes {
@@ -80,7 +81,7 @@ fn what_is_seen_of_a_node_stands_against_no_pass() {
 }
 
 #[test]
-fn passes_grow_again_after_one_was_too_large() {
+fn batch_limit_recovers_after_shrinking() {
     let mut control = Control::new(&Store::default());
     (0..20).for_each(|_| control.decide_less());
     assert_eq!(control.most, 1);

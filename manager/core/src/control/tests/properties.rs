@@ -1,4 +1,4 @@
-//! All loops together, whatever is asked for and in whatever order agents do their part.
+//! Property tests for all control loops, with random requests and random agent timing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ impl Leader {
         self.control.observe(&self.cluster.store, &events);
     }
 
-    /// Some agents do what is wanted of one of their tasks.
+    /// Advances a random subset of tasks to their desired state.
     pub(super) fn some_agents(&mut self, random: &mut Lcg) {
         let tasks: Vec<Arc<Task>> = self.cluster.store.tasks().cloned().collect();
         for task in tasks {
@@ -39,11 +39,11 @@ impl Leader {
     }
 }
 
-/// What nodes can be spread over, in this order.
+/// Topology labels to spread over, in order.
 pub(super) const LEVELS: [&str; 2] = ["zone", "rack"];
 
-/// Nodes with so many running tasks of service web each, in zones and racks in turn, that are to be
-/// spread evenly over the levels.
+/// Creates a cluster with rebalancing enabled and `counts[i]` running `web` tasks on node `i`.
+/// Nodes are assigned to zones and racks round-robin, and `web` spreads over `levels`.
 fn uneven(counts: &[u64], levels: &[&str]) -> Leader {
     let mut cluster = Cluster::default();
     let spec = Some(ClusterSpec { rebalance: true, ..ClusterSpec::default() });
@@ -69,8 +69,8 @@ fn uneven(counts: &[u64], levels: &[&str]) -> Leader {
     Leader { control: Control::new(&cluster.store), cluster }
 }
 
-/// Of each level, the nodes last, how many more tasks one has than another that is in the same group of
-/// each level above.
+/// Returns the largest difference in task count between sibling groups at each topology level,
+/// ending with the node level.
 pub(super) fn unevenness(store: &Store, levels: &[&str]) -> Vec<usize> {
     type Groups = BTreeMap<Vec<String>, BTreeMap<String, usize>>;
     let mut sums = vec![Groups::new(); levels.len() + 1];
@@ -90,8 +90,8 @@ pub(super) fn unevenness(store: &Store, levels: &[&str]) -> Vec<usize> {
     sums.iter().map(|groups| groups.values().map(of_group).max().unwrap_or(0)).collect()
 }
 
-/// One task moves at a time and none before its time; each move leaves the first level at least as even
-/// as it was; there is a last one, and then every level is even.
+/// Asserts that rebalancing moves one task at a time, respects the interval, never worsens the top
+/// level, and terminates with all levels balanced.
 fn assert_moves_until_even(counts: &[u64], levels: &[&str], seed: u64) {
     let mut random = Lcg(seed);
     let total: u64 = counts.iter().sum();
@@ -131,13 +131,14 @@ fn assert_moves_until_even(counts: &[u64], levels: &[&str], seed: u64) {
     }
     assert!(moves.len() as u64 <= total, "{} moves of {total} tasks", moves.len());
     let last = moves.last().map(|last| leader.cluster.now.duration_since(*last).unwrap());
-    assert!(last.is_none_or(|last| last > 3 * REBALANCE_INTERVAL), "it does not end");
-    assert!(best.iter().all(|uneven| *uneven <= 1), "it ends with {best:?} by levels");
+    assert!(last.is_none_or(|last| last > 3 * REBALANCE_INTERVAL), "rebalancing did not terminate");
+    assert!(best.iter().all(|uneven| *uneven <= 1), "final skew per level: {best:?}");
 }
 
 #[test]
 fn tasks_move_one_by_one_until_every_level_is_even() {
-    // The first move changes what zones have, and not how many nodes have two and how many three.
+    // The first move improves the zone balance without changing the distribution of per-node
+    // counts.
     assert_moves_until_even(&[3, 2, 3, 2, 3], &LEVELS[..1], 1);
     let inputs = (vec(0u64..5, 2..6), 0..=LEVELS.len(), any::<u64>());
     for_any(60, inputs, |(counts, levels, seed)| {
@@ -158,7 +159,8 @@ fn host_with_gpus(number: u128, gpus: u64) -> Node {
     host
 }
 
-/// Of each node, what its slots hold, old and new tasks of a slot together.
+/// Asserts that no node's generic resources are overcommitted. The old and new tasks of a slot
+/// count once.
 fn assert_given_once(store: &Store) {
     for host in store.nodes() {
         let mut counts: BTreeMap<_, u64> = BTreeMap::new();
@@ -191,7 +193,7 @@ fn memory(spec: &TaskSpec) -> i64 {
     spec.reservations.unwrap_or_default().memory_bytes
 }
 
-/// A task that waits would not fit either if all that is less important ended.
+/// Asserts that no pending task would fit even if all lower-priority tasks were preempted.
 fn assert_nothing_is_in_the_way(store: &Store) {
     for waiting in store.pending_tasks().filter(|task| task.desired == TaskState::Running) {
         for host in store.nodes() {
@@ -212,7 +214,7 @@ fn assert_nothing_is_in_the_way(store: &Store) {
             let fits =
                 gpus(&waiting.spec) <= gpus_left && memory(&waiting.spec) <= 4 * GIB - memory_held;
             let name = &waiting.service_name;
-            assert!(!fits, "{name}.{} waits beside {}", waiting.slot, host.spec.name);
+            assert!(!fits, "{name}.{} is pending but fits on {}", waiting.slot, host.spec.name);
         }
     }
 }
@@ -221,7 +223,7 @@ fn ids(store: &Store) -> BTreeSet<TaskId> {
     store.tasks().map(|task| task.id).collect()
 }
 
-/// Passes until nothing is left to do; returns how many tasks were made meanwhile.
+/// Runs passes until the cluster converges. Returns the number of tasks created.
 fn rest(leader: &mut Leader) -> usize {
     let before = ids(&leader.cluster.store);
     let mut made = BTreeSet::new();
@@ -240,13 +242,13 @@ fn rest(leader: &mut Leader) -> usize {
         }
     }
     panic!(
-        "it never comes to rest; {} tasks made: {:#?}",
+        "the cluster did not converge; {} tasks created: {:#?}",
         made.len(),
         leader.cluster.store.tasks().collect::<Vec<_>>()
     );
 }
 
-/// Stack app: low and high, which is more important.
+/// Returns stack `app` with a low-priority and a high-priority service.
 fn app(random: &mut Lcg) -> StackSpec {
     let mut spec = stack_spec("app", &["low", "high"]);
     for (name, priority) in [("low", 0), ("high", 5)] {
@@ -265,10 +267,10 @@ fn app(random: &mut Lcg) -> StackSpec {
     spec
 }
 
-/// Priorities and generic resources together: nothing is given twice; each change comes to rest after
-/// a bounded number of new tasks; and then the important have what can be had.
+/// With priorities and generic resources combined, nothing is allocated twice, each change
+/// converges after a bounded number of new tasks, and high-priority tasks run wherever possible.
 #[test]
-fn room_is_made_for_the_important_and_it_comes_to_an_end() {
+fn preemption_favors_priority_and_converges() {
     for_any(60, (vec(1u64..4, 1..4), any::<u64>()), |(hosts, seed)| {
         let mut random = Lcg(seed);
         let mut leader = Leader::new(0);
@@ -307,8 +309,8 @@ fn room_is_made_for_the_important_and_it_comes_to_an_end() {
                 leader.some_agents(&mut random);
             }
             let made = rest(&mut leader);
-            // Of eight slots at the most: each for its own sake and for some more important ones.
-            assert!(made <= 40, "{made} tasks made in step {step}");
+            // At most eight slots, each replaced for its own change and for a few preemptions.
+            assert!(made <= 40, "{made} tasks created in step {step}");
             assert_nothing_is_in_the_way(&leader.cluster.store);
         }
     });

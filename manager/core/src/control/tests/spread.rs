@@ -1,4 +1,4 @@
-//! What is evenly spread stays so while its tasks are replaced, in whatever order agents do their part.
+//! Tests that an even spread survives rolling updates regardless of agent timing.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::deploy::{create_service, update_service};
 use crate::store::Service;
 use crate::testing::{Lcg, for_any, node, service_spec};
 
-/// Nodes in two zones, and service web that is updated so.
+/// Creates nodes in two zones and a `web` service with the given update config.
 fn start(nodes: u64, replicas: u64, config: UpdateConfig, has_zones: bool) -> Leader {
     let mut leader = Leader::new(0);
     for number in 1..=nodes {
@@ -30,17 +30,17 @@ fn start(nodes: u64, replicas: u64, config: UpdateConfig, has_zones: bool) -> Le
     let (created, changes) = leader
         .cluster
         .propose(|store, context, changes| create_service(store, spec, context, changes));
-    created.expect("nothing stands against the spec");
+    created.expect("the spec is valid");
     leader.commit(changes);
     leader.settle();
     leader
 }
 
 fn web(leader: &Leader) -> Service {
-    (**leader.cluster.store.service_by_name("web").expect("it was made")).clone()
+    (**leader.cluster.store.service_by_name("web").expect("the service exists")).clone()
 }
 
-/// Replaces all tasks by others of the same spec.
+/// Forces an update that replaces all tasks.
 fn force(leader: &mut Leader) {
     let old = web(leader);
     let mut spec = (*old.spec).clone();
@@ -48,7 +48,7 @@ fn force(leader: &mut Leader) {
     let (updated, changes) = leader
         .cluster
         .propose(|store, context, changes| update_service(store, &old, 0, spec, context, changes));
-    updated.expect("nothing stands against the spec");
+    updated.expect("the spec is valid");
     leader.commit(changes);
 }
 
@@ -63,7 +63,7 @@ fn config(parallelism: u64, start_first: bool) -> UpdateConfig {
 }
 
 #[test]
-fn one_on_each_node_stays_one_on_each_node() {
+fn update_keeps_one_task_per_node() {
     for start_first in [false, true] {
         for parallelism in [1, 2, 0] {
             let mut leader = start(3, 3, config(parallelism, start_first), false);
@@ -81,7 +81,7 @@ fn one_on_each_node_stays_one_on_each_node() {
 }
 
 #[test]
-fn what_is_even_stays_even_over_updates() {
+fn updates_preserve_even_spread() {
     let inputs = (1u64..6, 1u64..9, (0u64..4, any::<bool>()), any::<bool>(), any::<u64>());
     for_any(40, inputs, |(nodes, replicas, (parallelism, start_first), has_zones, seed)| {
         let mut random = Lcg(seed);
@@ -89,12 +89,12 @@ fn what_is_even_stays_even_over_updates() {
         for update in 0..4 {
             let levels = if has_zones { &LEVELS[..1] } else { &[] };
             let uneven = unevenness(&leader.cluster.store, levels)[0];
-            assert!(uneven <= 1, "one has {uneven} more than another after {update} updates");
+            assert!(uneven <= 1, "skew is {uneven} after {update} updates");
             force(&mut leader);
             let mut passes = 0;
             while web(&leader).update.state() != UpdateState::Completed {
                 passes += 1;
-                assert!(passes < 1000, "it does not end");
+                assert!(passes < 1000, "the update did not complete");
                 leader.pass();
                 leader.some_agents(&mut random);
                 leader.cluster.now += Duration::from_secs(random.below(2));

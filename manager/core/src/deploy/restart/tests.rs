@@ -1,4 +1,4 @@
-//! Services db, web, which depends on db, and edge, which depends on web; each wants to be restarted so.
+//! Tests with a chain of `restart: true` dependencies: edge depends on web, which depends on db.
 
 use shoal_proto::v1::{Dependency, StackSpec};
 
@@ -20,14 +20,14 @@ fn deploy(cluster: &mut Cluster, spec: &StackSpec) {
     let deployed = cluster.commit(|store, context, changes| {
         deploy_stack(store, spec.clone(), true, context, changes)
     });
-    deployed.expect("nothing stands against the spec");
+    deployed.expect("the spec is valid");
 }
 
 fn service<'a>(cluster: &'a Cluster, name: &str) -> &'a Service {
-    cluster.store.service_by_name(name).expect("the service is there")
+    cluster.store.service_by_name(name).expect("the service exists")
 }
 
-/// Of what spec the tasks of db, web and edge are to be.
+/// Returns the spec versions of db, web and edge.
 fn versions(cluster: &Cluster) -> [u64; 3] {
     ["app_db", "app_web", "app_edge"].map(|name| service(cluster, name).spec_version)
 }
@@ -38,28 +38,28 @@ fn set_image(spec: &mut StackSpec, name: &str) {
 }
 
 #[test]
-fn a_deploy_of_another_spec_gives_new_tasks_to_dependents_and_theirs() {
+fn deploy_restarts_transitive_dependents() {
     let mut cluster = Cluster::default();
     let mut spec = spec();
     deploy(&mut cluster, &spec);
     deploy(&mut cluster, &spec);
-    assert_eq!(versions(&cluster), [1, 1, 1], "nothing is new");
+    assert_eq!(versions(&cluster), [1, 1, 1], "nothing changed");
     set_image(&mut spec, "db");
     deploy(&mut cluster, &spec);
     assert_eq!(versions(&cluster), [2, 2, 2]);
     deploy(&mut cluster, &spec);
-    assert_eq!(versions(&cluster), [2, 2, 2], "once is enough");
+    assert_eq!(versions(&cluster), [2, 2, 2], "redeploying does not restart again");
     set_image(&mut spec, "web");
     deploy(&mut cluster, &spec);
-    assert_eq!(versions(&cluster), [2, 3, 3], "what it depends on itself goes on");
+    assert_eq!(versions(&cluster), [2, 3, 3], "dependencies are not restarted");
     declared(&mut spec, "edge").depends_on[0].restart = false;
     set_image(&mut spec, "web");
     deploy(&mut cluster, &spec);
-    assert_eq!(versions(&cluster)[1..], [4, 3], "it did not ask for it");
+    assert_eq!(versions(&cluster)[1..], [4, 3], "edge has restart: false");
 }
 
 #[test]
-fn an_update_and_a_way_back_of_one_service_count_as_well() {
+fn update_and_rollback_restart_dependents() {
     let mut cluster = Cluster::default();
     deploy(&mut cluster, &spec());
     let db = service(&cluster, "app_db").clone();
@@ -67,11 +67,11 @@ fn an_update_and_a_way_back_of_one_service_count_as_well() {
     forced.task.get_or_insert_default().force_update += 1;
     let updated = cluster
         .commit(|store, context, changes| update_service(store, &db, 0, forced, context, changes));
-    updated.expect("nothing stands against the update");
+    updated.expect("the update is valid");
     assert_eq!(versions(&cluster), [2, 2, 2]);
     let db = service(&cluster, "app_db").clone();
     let back = cluster
         .commit(|store, context, changes| roll_back_service(store, &db, 0, context, changes));
-    back.expect("there is a revision before");
+    back.expect("an earlier revision exists");
     assert_eq!(versions(&cluster), [1, 3, 3]);
 }

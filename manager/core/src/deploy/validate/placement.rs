@@ -1,4 +1,4 @@
-//! Rules of placement that can't be read, or that no node can ever meet.
+//! Rejects placement rules that are malformed or unsatisfiable.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ pub(super) fn check(object: &str, spec: &ServiceSpec, task: &TaskSpec) -> Result
     for affinity in &placement.affinities {
         let word = if affinity.anti { "anti-affinity" } else { "affinity" };
         if !is_name(&affinity.service) {
-            let rule = format!("{word} to {:?}, which is not a service's name", affinity.service);
+            let rule = format!("{word} to {:?}: invalid service name", affinity.service);
             return Err(broken(object, rule));
         }
         if !affinity.topology.is_empty() {
@@ -57,8 +57,8 @@ pub(super) fn check(object: &str, spec: &ServiceSpec, task: &TaskSpec) -> Result
         matches!(mode, Mode::Global(_) | Mode::GlobalJob(_))
     });
     if is_global && (placement.max_replicas_per_node > 0 || !placement.spread.is_empty()) {
-        let rule = "a global service has one task on each node: max_replicas_per_node and spread \
-                    preferences mean nothing for it";
+        let rule = "max_replicas_per_node and spread preferences cannot be used with a global service, \
+             which runs one task on each node";
         return Err(broken(object, rule));
     }
     Ok(())
@@ -72,10 +72,10 @@ fn amounts(object: &str, limits: &ContainerLimits, reserved: &Resources) -> Resu
     ];
     for (name, limit, reserved) in pairs {
         if limit < 0 || reserved < 0 {
-            return Err(broken(object, format!("{name}: less than nothing can't be had")));
+            return Err(broken(object, format!("{name}: limits and reservations must not be negative")));
         }
         if limit > 0 && reserved > limit {
-            let rule = format!("{name}: more is reserved than the limit lets it use");
+            let rule = format!("{name}: the reservation must not exceed the limit");
             return Err(broken(object, rule));
         }
     }

@@ -1,4 +1,5 @@
-//! Settings of restarts, updates and schedules that contradict each other, or wait for too long.
+//! Rejects restart, update and schedule settings that are contradictory or have excessive
+//! durations.
 
 use std::time::{Duration, SystemTime};
 
@@ -12,9 +13,9 @@ use shoal_proto::v1::{
 use super::{SpecError, broken};
 use crate::cron_schedule::Schedule;
 
-/// Of what one task is waited for.
+/// Maximum restart delay, stop grace period and monitor period of a task.
 const DAY: Duration = Duration::from_secs(86_400);
-/// Of any time that is waited for.
+/// Maximum update delay and progress deadline.
 const LONGEST: Duration = Duration::from_secs(366 * 86_400);
 
 pub(super) fn check(
@@ -28,20 +29,20 @@ pub(super) fn check(
     for (field, config) in [("update", &spec.update), ("rollback", &spec.rollback)] {
         let Some(config) = config else { continue };
         if is_job {
-            let rule = format!("{field}: a job is not updated task by task: it is run anew");
+            let rule = format!("{field}: not supported for jobs, which are rerun instead of updated");
             return Err(broken(object, rule));
         }
         one(object, field, config, spec, task)?;
     }
     let back = spec.rollback.as_ref().map(UpdateConfig::failure_action);
     if back == Some(UpdateFailureAction::Rollback) {
-        let rule = "rollback: its failure action can be pause or continue; there is nothing to go \
-                    back to";
+        let rule = "rollback: the failure action must be pause or continue; a rollback cannot be rolled \
+             back";
         return Err(broken(object, rule));
     }
     let restart = task.restart.unwrap_or_default();
     if restart.condition() == RestartCondition::None && restart.max_attempts > 0 {
-        let rule = "restart: max_attempts means nothing with the condition none";
+        let rule = "restart: max_attempts cannot be used with the condition none";
         return Err(broken(object, rule));
     }
     let grace = task.container.as_ref().and_then(|container| container.stop_grace_period.as_ref());
@@ -49,14 +50,13 @@ pub(super) fn check(
         [("a restart delay", restart.delay.as_ref()), ("a stop grace period", grace)]
     {
         if wait.is_some_and(|wait| std_duration(wait) > DAY) {
-            let rule = format!("{name} of more than 24 h holds a slot up for too long");
+            let rule = format!("{name} of more than 24 h is not allowed");
             return Err(broken(object, rule));
         }
     }
     let Some(schedule) = &spec.schedule else { return Ok(()) };
     if !is_job {
-        let rule = "schedule: only jobs are run again and again; take the mode replicated-job or \
-                    global-job";
+        let rule = "schedule: only jobs can be scheduled; use mode replicated-job or global-job";
         return Err(broken(object, rule));
     }
     let checked = Schedule::of(schedule).and_then(|schedule| schedule.check(now));
@@ -79,17 +79,17 @@ fn one(
     for (name, set) in [("delay", &config.delay), ("progress deadline", &config.progress_deadline)]
     {
         if duration(set).is_some_and(|set| set > LONGEST) {
-            let rule = format!("{field}: a {name} of more than a year ends nowhere");
+            let rule = format!("{field}: a {name} of more than a year is not allowed");
             return Err(broken(object, rule));
         }
     }
     let deadline = duration(&config.progress_deadline);
     if deadline.is_some_and(|deadline| deadline.is_zero()) {
-        return Err(broken(object, format!("{field}: a progress deadline of 0 can't be met")));
+        return Err(broken(object, format!("{field}: the progress deadline must be greater than 0")));
     }
     let monitor = duration(&config.monitor).unwrap_or_default();
     if monitor > DAY {
-        let rule = format!("{field}: to monitor each task for more than a day ends nowhere");
+        let rule = format!("{field}: a monitor period of more than a day is not allowed");
         return Err(broken(object, rule));
     }
     if config.order() == UpdateOrder::StartFirst {
@@ -106,7 +106,7 @@ fn one(
             .find(|port| port.mode() == PublishMode::Host && port.published_port != 0);
         if let (Some(Mode::Global(_)), Some(port)) = (mode, host) {
             let rule = format!(
-                "{field}: start-first needs host port {} twice on each node; take stop-first",
+                "{field}: start-first needs host port {} twice on each node; use stop-first",
                 port.published_port
             );
             return Err(broken(object, rule));

@@ -1,4 +1,4 @@
-//! What a node is told.
+//! Tests for node assignments.
 
 use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{PayloadKind, PayloadSpec, PortSpec, PublishMode, TaskState};
@@ -25,7 +25,7 @@ fn agent(cluster: &Cluster, node: u128) -> Agent {
 }
 
 #[test]
-fn a_node_is_told_of_single_containers_on_the_networks_that_it_has() {
+fn includes_standalone_containers_on_node_networks() {
     let mut cluster = Cluster::default();
     for (number, name) in [(1, "near"), (2, "far")] {
         cluster.put(network(number, name, ""));
@@ -44,7 +44,7 @@ fn a_node_is_told_of_single_containers_on_the_networks_that_it_has() {
 }
 
 #[test]
-fn a_node_has_a_services_login_no_longer_than_it_is_to_run_it() {
+fn credentials_are_assigned_only_while_task_should_run() {
     let mut cluster = Cluster::default();
     let (id, kind) = (PayloadId::from_bits(1), PayloadKind::ServiceLogin.into());
     let spec = PayloadSpec { kind, name: "registry".to_owned(), ..PayloadSpec::default() }.into();
@@ -64,7 +64,7 @@ fn a_node_has_a_services_login_no_longer_than_it_is_to_run_it() {
     }
 }
 
-/// Names of the networks and services that the node is told of, and the number of its tasks.
+/// Returns the network names, service names and number of tasks assigned to the node.
 fn told(cluster: &Cluster, node: u128) -> (Vec<String>, Vec<String>, usize) {
     let agent = agent(cluster, node);
     let networks = agent.networks.into_values().map(|network| network.spec.unwrap().name);
@@ -73,7 +73,7 @@ fn told(cluster: &Cluster, node: u128) -> (Vec<String>, Vec<String>, usize) {
 }
 
 #[test]
-fn a_node_is_told_of_what_its_tasks_can_reach_and_of_open_ports() {
+fn includes_reachable_services_and_published_ports() {
     let mut cluster = Cluster::default();
     for (number, name) in [(1, "near"), (2, "far"), (3, "front")] {
         cluster.put(network(number, name, ""));
@@ -96,13 +96,13 @@ fn a_node_is_told_of_what_its_tasks_can_reach_and_of_open_ports() {
     assert_eq!(told(&cluster, 2), (names(&["near", "far", "front"]), services(&[1, 2, 3, 4]), 2));
     assert_eq!(told(&cluster, 3), (names(&["front"]), services(&[4]), 0));
 
-    // What has ended needs no network, but the node must still know of it.
+    // A terminated task needs no network but remains assigned to the node.
     cluster.report(TaskId::from_bits(1), TaskState::Failed);
     assert_eq!(told(&cluster, 1), (names(&["front"]), services(&[4]), 1));
 }
 
 #[test]
-fn a_port_open_on_one_node_is_no_other_nodes_affair() {
+fn host_mode_port_is_not_sent_to_other_nodes() {
     let mut cluster = Cluster::default();
     let mut web = reachable(1, 1, true);
     web.ports = vec![PortSpec { mode: PublishMode::Host.into(), ..port(8080) }];
@@ -112,7 +112,7 @@ fn a_port_open_on_one_node_is_no_other_nodes_affair() {
 }
 
 #[test]
-fn an_endpoint_takes_connections_while_it_runs_and_nobody_has_asked_it_to_stop() {
+fn endpoint_accepts_connections_only_while_running_and_not_stopping() {
     use TaskState::{Complete, Failed, Remove, Running, Shutdown, Starting};
     for (state, desired, endpoints) in [
         (Starting, Running, 0),
@@ -131,7 +131,7 @@ fn an_endpoint_takes_connections_while_it_runs_and_nobody_has_asked_it_to_stop()
 }
 
 #[test]
-fn a_node_hears_of_what_is_wanted_and_no_echo_of_its_own_reports() {
+fn sends_desired_state_but_does_not_echo_status() {
     let mut cluster = Cluster::default();
     let web = reachable(1, 1, false);
     cluster.put(network(1, "net", ""));
@@ -154,14 +154,14 @@ fn a_node_hears_of_what_is_wanted_and_no_echo_of_its_own_reports() {
 }
 
 #[test]
-fn a_services_aliases_and_names_go_with_its_endpoints() {
+fn frontend_includes_names_and_aliases() {
     let mut cluster = Cluster::default();
     let mut web = reachable(1, 1, true);
     web.short_name = "web".into();
     task_spec_of(&mut web).networks[0].aliases = vec!["www".to_owned()];
     spec_of(&mut web).name = "app_web".to_owned();
     cluster.put(web);
-    let told = agent(&cluster, 1).services.into_values().next().expect("its port is open here");
+    let told = agent(&cluster, 1).services.into_values().next().expect("the service is published on this node");
     assert_eq!((told.name.as_str(), told.short_name.as_str()), ("app_web", "web"));
     assert_eq!(told.networks[0].aliases, ["www"]);
 }

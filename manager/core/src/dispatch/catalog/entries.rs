@@ -1,5 +1,5 @@
-//! What nodes are told under one topic, and what has become of it lately: what is new for a session costs as much
-//! as has changed, however much there is.
+//! The entries of one topic, with a log of recent changes so that the cost of a delta is
+//! proportional to its size.
 
 use std::collections::BTreeMap;
 
@@ -9,15 +9,15 @@ use prost::bytes::Bytes;
 
 use crate::store::{Key, Only};
 
-/// So many changes are remembered of each topic, and one more for so many things under it.
+/// Base length of a topic's change log. The log grows by one for every `PART` entries.
 const FEW: usize = 64;
 const PART: usize = 16;
 
-/// No key comes before it.
+/// The smallest possible key.
 const FIRST: Key = Key::Cluster(Only);
 
-/// One thing, as an encoded [`AssignmentChange`](shoal_proto::v1::AssignmentChange). All clones are the same bytes,
-/// and mostly known to be by their place.
+/// An encoded [`AssignmentChange`](shoal_proto::v1::AssignmentChange). Clones share their buffer,
+/// so equality is usually a pointer comparison.
 #[derive(Debug, Clone)]
 pub(crate) struct Entry(pub(crate) Bytes);
 
@@ -28,27 +28,27 @@ impl PartialEq for Entry {
     }
 }
 
-/// All things under a topic. A clone costs a few pointers and stays as it was.
+/// All entries of a topic. Clones are cheap, immutable snapshots.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Entries {
     all: OrdMap<Key, Entry>,
-    /// Of the last commit that has changed any.
+    /// Version of the last commit that changed an entry.
     version: u64,
-    /// What commits have changed lately, by their versions.
+    /// Recent changes, ordered by commit version.
     changes: OrdMap<(u64, Key), Changed>,
-    /// Of the last commit that `changes` may lack something of.
+    /// Version of the latest commit for which `changes` may be incomplete.
     forgotten: u64,
 }
 
 #[derive(Debug, Clone)]
 struct Changed {
-    /// None: it is gone.
+    /// The new entry, or `None` if it was removed.
     now: Option<Entry>,
-    /// More than once in that commit: it may be what it was before.
+    /// Whether the entry changed more than once in the commit, possibly back to its original value.
     again: bool,
 }
 
-/// Nodes are told the same, whatever has led there.
+/// Compares only the current entries, not the change log.
 impl PartialEq for Entries {
     fn eq(&self, other: &Self) -> bool {
         self.all == other.all
@@ -56,7 +56,7 @@ impl PartialEq for Entries {
 }
 
 impl Entries {
-    /// Nothing yet, as of that commit.
+    /// Creates an empty topic at `version`.
     pub(super) fn begin(version: u64) -> Self {
         Self { version, forgotten: version, ..Self::default() }
     }
@@ -65,7 +65,7 @@ impl Entries {
         self.all.is_empty()
     }
 
-    /// Whether nothing has changed between the two, by a look at a pointer.
+    /// Returns whether both snapshots share the same map, using a pointer comparison.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         self.all.ptr_eq(&other.all)
     }
@@ -74,12 +74,12 @@ impl Entries {
         self.all.get(&key)
     }
 
-    /// That one, and all that come after it.
+    /// Returns the keys from `first` onward.
     pub(super) fn keys_from(&self, first: Key) -> impl Iterator<Item = Key> + '_ {
         self.all.range(first..).map(|(key, _)| *key)
     }
 
-    /// Puts a thing there with that commit, or takes it away.
+    /// Inserts or removes an entry as part of commit `version`.
     pub(super) fn set(&mut self, version: u64, key: Key, entry: Option<Entry>) {
         match &entry {
             Some(entry) => drop(self.all.insert(key, entry.clone())),
@@ -97,8 +97,8 @@ impl Entries {
         }
     }
 
-    /// What has changed since `before`, each with what it is now; without an entry: it is gone from here. A
-    /// comparison of the two would find the same, by a look at the neighbours of all that has changed.
+    /// Returns the entries changed since `before`, with `None` for removals. Uses the change log if
+    /// possible, which is cheaper than diffing the maps.
     pub(crate) fn since<'a>(&'a self, before: &'a Self) -> Differences<'a> {
         if !(self.forgotten..=self.version).contains(&before.version) {
             return Box::new(before.compare(self));
@@ -109,7 +109,7 @@ impl Entries {
                 again.push(*key);
             }
         }
-        // Those may have become what they were.
+        // Entries that changed repeatedly may be back to their original value.
         for key in again {
             if changed.get(&key) == Some(&before.get(key)) {
                 changed.remove(&key);
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_is_what_a_comparison_finds() {
+    fn change_log_matches_full_diff() {
         let mut random = crate::testing::Lcg(1);
         let mut now = Entries::begin(5);
         let mut all = vec![now.clone()];
@@ -163,7 +163,7 @@ mod tests {
             }
         }
         assert!(now.changes.len() <= FEW + 40 / PART && now.forgotten > 500);
-        // Not of this line: it was emptied, or is another manager's.
+        // Unrelated history: the topic was recreated or comes from another manager.
         let mut anew = Entries::begin(700);
         anew.set(700, key(1), Some(Entry(Bytes::from_static(b"new"))));
         assert_eq!(anew.since(&now).count(), now.compare(&anew).count());

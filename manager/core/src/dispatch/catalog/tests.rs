@@ -1,5 +1,5 @@
-//! That the catalog, brought up to date commit by commit, is that of the whole store, and that agents which are
-//! told only what is new for them know what they should.
+//! Tests that an incrementally updated catalog equals a rebuilt catalog, and that agents reach the
+//! correct state from deltas.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::testing::{
 
 const NODES: u128 = 3;
 
-/// Takes the object away with all that refers to it, that first.
+/// Deletes an object after recursively deleting the objects that reference it.
 fn removal(store: &Store, key: Key, changes: &mut Vec<Change>) {
     if changes.iter().any(|change| change.changed() == Some(key)) {
         return;
@@ -26,7 +26,7 @@ fn removal(store: &Store, key: Key, changes: &mut Vec<Change>) {
     changes.push(Change::Delete { expected, key });
 }
 
-/// The first is services', the others are the cluster's.
+/// Creates registry credentials. Number 1 is per-service; the others are cluster-wide.
 fn login(number: u128) -> Payload {
     let kind = if number == 1 { PayloadKind::ServiceLogin } else { PayloadKind::Login };
     let name = format!("registry-{number}");
@@ -40,7 +40,7 @@ fn login(number: u128) -> Payload {
     }
 }
 
-/// Changes something of a small cluster; some changes are refused.
+/// Generates a random change to a small cluster. The store rejects some of these changes.
 fn any_change(cluster: &Cluster, random: &mut Lcg) -> Vec<Change> {
     use TaskState::{Complete, Failed, Ready, Running, Shutdown, Starting};
     let number = u128::from(random.below(12)) + 1;
@@ -56,7 +56,7 @@ fn any_change(cluster: &Cluster, random: &mut Lcg) -> Vec<Change> {
             network.into()
         }
         (1 | 2, _) => {
-            // On two networks, or on another than its tasks are.
+            // Attach the service to two networks, or to a different network than its tasks.
             let attached = reachable(1, 3 - net, false);
             let more = attached.spec.task.as_ref().unwrap().networks.clone();
             let networks = &mut task_spec_of(&mut web).networks;
@@ -77,7 +77,7 @@ fn any_change(cluster: &Cluster, random: &mut Lcg) -> Vec<Change> {
             node.into()
         }
         (6 | 7, _) => lone(number, net, place).into(),
-        // What is in one never changes.
+        // Payloads are immutable.
         (20, _) if cluster.store.payload(login(number % 3 + 1).id).is_some() => return gone,
         (20, _) => login(number % 3 + 1).into(),
         (21, _) => Service { login: Some(login(1).id), ..web }.into(),
@@ -107,7 +107,7 @@ fn any_change(cluster: &Cluster, random: &mut Lcg) -> Vec<Change> {
 }
 
 #[test]
-fn what_is_new_makes_of_what_was_told_all_that_a_node_should_know() {
+fn deltas_keep_agents_in_sync() {
     let (mut told, mut unconcerned) = (0, 0);
     for seed in 0..60 {
         let mut random = Lcg(seed);
@@ -138,12 +138,12 @@ fn what_is_new_makes_of_what_was_told_all_that_a_node_should_know() {
             assert_eq!(catalog, Catalog::of(&cluster.store), "{case}");
             for (id, session, agent, is_behind) in &mut nodes {
                 *is_behind |= audience.has(*id);
-                // A slow connection: several commits become one message.
+                // Simulate a slow connection that coalesces several commits into one message.
                 if *is_behind && random.below(3) == 0 {
                     continue;
                 }
                 let next = session.next(&cluster.store, &catalog, Duration::ZERO, |_| true);
-                assert!(*is_behind || next.is_none(), "{case} was news for {id}: {next:?}");
+                assert!(*is_behind || next.is_none(), "{case} unexpectedly affected {id}: {next:?}");
                 unconcerned += u32::from(!*is_behind);
                 told += u32::from(next.is_some());
                 next.into_iter().for_each(|next| agent.take(next));
@@ -152,5 +152,5 @@ fn what_is_new_makes_of_what_was_told_all_that_a_node_should_know() {
             }
         }
     }
-    assert!(told > 3000 && unconcerned > 1000, "{told} messages, {unconcerned} times none");
+    assert!(told > 3000 && unconcerned > 1000, "{told} messages sent, {unconcerned} skipped");
 }

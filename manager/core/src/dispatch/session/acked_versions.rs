@@ -1,4 +1,4 @@
-//! Which commits the nodes go by.
+//! Tracks which store versions each node has applied.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -6,36 +6,36 @@ use shoal_proto::NodeId;
 
 use crate::dispatch::catalog::Audience;
 
-/// What each node that has a session has been told, and has acknowledged.
+/// The sent and acknowledged assignment versions of all connected nodes.
 #[derive(Debug, Default)]
 pub struct InForce {
-    /// Of the last commit that was looked at.
+    /// Version of the last observed commit.
     version: u64,
     nodes: BTreeMap<NodeId, Told>,
-    /// Nodes that lack something, each with the oldest commit that it is of.
+    /// Nodes that are behind, each with its oldest unacknowledged version.
     behind: BTreeSet<(u64, NodeId)>,
-    /// No two sessions have the same number.
+    /// Last assigned session number. Numbers are never reused.
     last_session: u64,
 }
 
-/// Each of its numbers is the version of the oldest commit that something is of.
+/// Delivery state of one session. Each stage records the oldest commit version that it contains.
 #[derive(Debug, Default)]
 struct Told {
     session: u64,
-    /// That the node is to be told.
+    /// Changes that are not yet part of a message.
     due: Option<u64>,
-    /// Of which a message is being made.
+    /// Changes in the message that is being built.
     in_making: Option<u64>,
-    /// Messages that it has not acknowledged, by their numbers.
+    /// Unacknowledged messages, as (sequence number, version).
     under_way: VecDeque<(u64, u64)>,
 }
 
-/// Messages to a node that are told apart until it acknowledges them.
+/// Maximum number of unacknowledged messages tracked individually per node.
 const UNDER_WAY: usize = 64;
 
 impl Told {
-    /// One that acknowledges nothing is remembered no longer: what it has not said of the newest it has not
-    /// said of the one before either.
+    /// Records a sent message. If the queue is full, merges it into the last entry, which bounds
+    /// memory for nodes that never acknowledge.
     fn sent(&mut self, sequence: u64, version: u64) {
         let is_full = self.under_way.len() >= UNDER_WAY;
         match self.under_way.back_mut().filter(|_| is_full) {
@@ -51,8 +51,8 @@ impl Told {
 }
 
 impl InForce {
-    /// A node's session begins: what it goes by is not known before it has acknowledged the first message,
-    /// which is being made. Returns the session's number.
+    /// Starts a session and returns its number. The node counts as behind until it acknowledges the
+    /// first message.
     pub fn begin(&mut self, node: NodeId) -> u64 {
         self.last_session += 1;
         let session = self.last_session;
@@ -62,7 +62,7 @@ impl InForce {
         session
     }
 
-    /// A session is over: its node holds nobody up.
+    /// Ends a session, so that other nodes no longer wait for it.
     pub fn end(&mut self, node: NodeId, session: u64) {
         if self.is_current(node, session) {
             self.change(node, |told| *told = Told::default());
@@ -70,7 +70,7 @@ impl InForce {
         }
     }
 
-    /// A commit has something new for some nodes.
+    /// Records that commit `version` affects the nodes in `audience`.
     pub fn note(&mut self, version: u64, audience: &Audience) {
         self.version = version;
         let nodes: Vec<NodeId> = match audience.everyone {
@@ -85,7 +85,7 @@ impl InForce {
         }
     }
 
-    /// A message is being made of all that was noted.
+    /// Records that a message with all pending changes is being built.
     pub fn make(&mut self, node: NodeId, session: u64) {
         if self.is_current(node, session) {
             self.change(node, |told| {
@@ -94,7 +94,7 @@ impl InForce {
         }
     }
 
-    /// It is on its way, under that number; or there was nothing to say.
+    /// Records that the message was sent with `sequence`, or that it was empty (`None`).
     pub fn sent(&mut self, node: NodeId, session: u64, sequence: Option<u64>) {
         if self.is_current(node, session) {
             self.change(node, |told| {
@@ -106,7 +106,7 @@ impl InForce {
         }
     }
 
-    /// The agent says that what it was told up to that message is in force.
+    /// Records that the agent has applied all messages up to `sequence`.
     pub fn acknowledged(&mut self, node: NodeId, sequence: u64) {
         if self.nodes.contains_key(&node) {
             self.change(node, |told| {
@@ -115,14 +115,15 @@ impl InForce {
         }
     }
 
-    /// Whether all nodes but one go by what that commit has changed.
+    /// Returns whether all nodes other than `except` have applied commit `version`.
     #[must_use]
     pub fn others_know(&self, version: u64, except: NodeId) -> bool {
         let mut behind = self.behind.iter().filter(|(_, node)| *node != except);
         self.version >= version && behind.next().is_none_or(|(oldest, _)| *oldest > version)
     }
 
-    /// Those that are the furthest behind. Who waits for others need not look again while they are the same.
+    /// Returns the two nodes that are furthest behind. Waiters only need to recheck when this
+    /// changes.
     #[must_use]
     pub fn last(&self) -> [Option<(u64, NodeId)>; 2] {
         let mut behind = self.behind.iter().copied();

@@ -1,4 +1,4 @@
-//! What an agent is told over time.
+//! Tests for the assignment stream.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ fn at(seconds: u64) -> Duration {
 }
 
 #[test]
-fn a_node_that_is_silent_gets_no_connections_while_others_can_take_them() {
+fn down_node_gets_connections_only_as_last_resort() {
     let mut cluster = Cluster::default();
     let web = reachable(1, 1, true);
     cluster.put(network(1, "net", ""));
@@ -34,18 +34,18 @@ fn a_node_that_is_silent_gets_no_connections_while_others_can_take_them() {
         other.status.set_state(state);
         let events = cluster.put(other);
         assert!(catalog.observe(&cluster.store, &events).has(HERE));
-        agent.take(session.next(&cluster.store, &catalog, at(0), |_| true).expect("it is news"));
+        agent.take(session.next(&cluster.store, &catalog, at(0), |_| true).expect("the assignments changed"));
         (agent.answering(), agent.endpoints.len(), agent.peers.values().any(|peer| peer.silent))
     };
     assert_eq!(note(&mut cluster, 2, NodeState::Down), (1, 2, true));
-    // Both may be there, and only their agents away.
+    // With both nodes down, use both endpoints: only the agents may have failed.
     assert_eq!(note(&mut cluster, 1, NodeState::Down), (2, 2, true));
     assert_eq!(note(&mut cluster, 2, NodeState::Ready), (1, 2, false));
     assert_eq!(note(&mut cluster, 1, NodeState::Ready), (2, 2, false));
 }
 
 #[test]
-fn a_task_that_takes_connections_is_told_to_stop_when_the_others_know() {
+fn shutdown_waits_until_other_nodes_stop_routing() {
     for others_come_first in [true, false] {
         let mut cluster = Cluster::default();
         let web = reachable(1, 1, false);
@@ -70,7 +70,7 @@ fn a_task_that_takes_connections_is_told_to_stop_when_the_others_know() {
             (agent.answering(), wanted.collect::<Vec<_>>(), session.held_until())
         };
         let (running, shutdown) = (TaskState::Running, TaskState::Shutdown);
-        // The other took no connections.
+        // The second task never accepted connections, so it stops immediately.
         let held = (0, vec![running, shutdown], Some(at(5) + PATIENCE));
         assert_eq!(next(at(5), stops - 1), held);
         let (now, known) = if others_come_first { (at(5), stops) } else { (at(5) + PATIENCE, 0) };
@@ -79,26 +79,26 @@ fn a_task_that_takes_connections_is_told_to_stop_when_the_others_know() {
 }
 
 #[test]
-fn a_node_knows_what_it_has_acknowledged_and_what_did_not_concern_it() {
+fn tracks_acknowledged_and_irrelevant_versions() {
     let (a, b) = (NodeId::from_bits(1), NodeId::from_bits(2));
     let to = |node| Audience { everyone: false, nodes: [node].into() };
     let mut all = InForce::default();
     all.note(4, &to(b));
     assert!(all.others_know(4, a), "there are no others");
-    assert!(!all.others_know(5, a), "nobody has looked at that commit yet");
+    assert!(!all.others_know(5, a), "the commit has not been observed yet");
     let session = all.begin(b);
-    assert!(!all.others_know(4, a), "it has not been told");
+    assert!(!all.others_know(4, a), "nothing was sent to b");
     all.sent(b, session, Some(1));
-    assert!(!all.others_know(4, a), "it has not said so");
+    assert!(!all.others_know(4, a), "b has not acknowledged");
     all.acknowledged(b, 1);
     assert!(all.others_know(4, a));
     all.note(5, &to(a));
-    assert!(all.others_know(5, a), "that was nothing to it");
+    assert!(all.others_know(5, a), "the commit does not affect b");
     all.note(6, &to(b));
     all.note(7, &Audience { everyone: true, ..Audience::default() });
-    for (number, step) in ["noted", "in the making", "under way"].into_iter().enumerate() {
+    for (number, step) in ["noted", "being built", "in flight"].into_iter().enumerate() {
         assert!(all.others_know(5, a) && !all.others_know(6, a), "{step}");
-        assert!(all.others_know(7, b), "itself is not asked");
+        assert!(all.others_know(7, b), "a node does not wait for itself");
         match number {
             0 => all.make(b, session),
             _ => all.sent(b, session, Some(2)),
@@ -106,7 +106,7 @@ fn a_node_knows_what_it_has_acknowledged_and_what_did_not_concern_it() {
     }
     all.acknowledged(b, 2);
     assert!(all.others_know(7, a));
-    // One that acknowledges nothing takes no more and more memory, and is waited for all the same.
+    // A node that never acknowledges uses bounded memory and is still waited for.
     for number in 3..1000 {
         all.note(number + 5, &to(b));
         all.make(b, session);
@@ -116,11 +116,11 @@ fn a_node_knows_what_it_has_acknowledged_and_what_did_not_concern_it() {
     assert!(!all.others_know(1004, a));
     all.acknowledged(b, 999);
     assert!(all.others_know(1004, a));
-    // A new session begins with nothing; the end of the old one changes nothing in it.
+    // A new session starts unacknowledged and is unaffected by the end of the old session.
     let again = all.begin(b);
     all.end(b, session);
     assert!(!all.others_know(1, a));
     all.end(b, again);
-    assert!(all.others_know(7, a), "one that is gone holds nobody up");
+    assert!(all.others_know(7, a), "a disconnected node is not waited for");
     assert_eq!(all.last(), [None, None]);
 }

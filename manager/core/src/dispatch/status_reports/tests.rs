@@ -4,10 +4,10 @@ use super::*;
 use crate::testing::{Cluster, node, placed, service, task};
 
 const SECOND: Duration = Duration::from_secs(1);
-/// The manager has been there for a while.
+/// Manager uptime at the start of each test.
 const BEGIN: Instant = Duration::from_secs(100);
 
-/// Nodes 1 and 2 with a task each, of the same numbers, that runs.
+/// Creates nodes 1 and 2, running tasks 1 and 2 respectively.
 fn cluster() -> Cluster {
     let mut cluster = Cluster::default();
     let web = service(1, "web", 2);
@@ -24,14 +24,14 @@ fn status(state: TaskState, health: Health) -> TaskStatus {
     TaskStatus { state: state.into(), health: health.into(), ..TaskStatus::default() }
 }
 
-/// The node says so of a task.
+/// Queues a status report from `node` for `task`.
 fn say(reports: &mut Reports, cluster: &Cluster, node: u128, task: u128, said: TaskStatus) {
     let task_id = TaskId::from_bits(task).to_string();
     let update = TaskStatusUpdate { task_id, status: Some(said) };
     reports.note_tasks(&cluster.store, NodeId::from_bits(node), vec![update], cluster.now);
 }
 
-/// Writes what is to be written now; how many changes that were.
+/// Commits the next batch and returns its number of changes.
 fn write(reports: &mut Reports, cluster: &mut Cluster, now: Instant) -> usize {
     let changes = reports.take(&cluster.store, now).changes;
     let count = changes.len();
@@ -42,7 +42,7 @@ fn write(reports: &mut Reports, cluster: &mut Cluster, now: Instant) -> usize {
 }
 
 #[test]
-fn the_newest_is_written_and_an_end_is_the_end() {
+fn writes_latest_report_and_terminal_state_is_final() {
     let (mut cluster, mut reports) = (cluster(), Reports::default());
     for said in [
         status(TaskState::Running, Health::Healthy),
@@ -56,7 +56,7 @@ fn the_newest_is_written_and_an_end_is_the_end() {
 }
 
 #[test]
-fn what_is_known_and_what_is_said_of_others_tasks_costs_nothing() {
+fn unchanged_and_foreign_reports_are_free() {
     let (mut cluster, mut reports) = (cluster(), Reports::default());
     for _ in 0..10_000 {
         let known = cluster.task(1).status.clone();
@@ -71,7 +71,7 @@ fn what_is_known_and_what_is_said_of_others_tasks_costs_nothing() {
 }
 
 #[test]
-fn a_node_that_never_stops_is_written_now_and_then_and_the_others_at_once() {
+fn noisy_node_is_throttled_without_delaying_others() {
     let (mut cluster, mut reports) = (cluster(), Reports::default());
     let (mut written, mut now) = (0, BEGIN);
     for number in 0..10_000 {
@@ -83,12 +83,12 @@ fn a_node_that_never_stops_is_written_now_and_then_and_the_others_at_once() {
         reports.note_inventory(NodeId::from_bits(1), inventory);
         written += write(&mut reports, &mut cluster, now);
     }
-    // For each of both the burst, and 20 a second.
+    // Each of the two queues allows the burst plus 20 writes per second.
     assert!((400..=602).contains(&written), "{written}");
     say(&mut reports, &cluster, 2, 2, status(TaskState::Failed, Health::None));
     assert_eq!(write(&mut reports, &mut cluster, now), 1);
     assert_eq!(cluster.task(2).state(), TaskState::Failed);
-    // What it says last is not lost.
+    // The final reports are not lost.
     let next = reports.next_turn().unwrap_or(now);
     assert!(next < now + SECOND, "{next:?}");
     write(&mut reports, &mut cluster, next + SECOND);
@@ -99,7 +99,7 @@ fn a_node_that_never_stops_is_written_now_and_then_and_the_others_at_once() {
 }
 
 #[test]
-fn a_busy_node_with_hundreds_of_tasks_waits_for_nothing() {
+fn normal_load_of_many_tasks_is_not_throttled() {
     const TASKS: u128 = 500;
     let mut cluster = Cluster::default();
     let web = service(1, "web", 0);
@@ -110,7 +110,7 @@ fn a_busy_node_with_hundreds_of_tasks_waits_for_nothing() {
         cluster.put(placed(task(number, &web, slot), 1, TaskState::Assigned));
     }
     let (mut reports, mut now) = (Reports::default(), BEGIN);
-    // All start within ten seconds, and say all that agents say of it.
+    // All tasks start within ten seconds and send typical reports.
     for state in [TaskState::Preparing, TaskState::Ready, TaskState::Starting, TaskState::Running] {
         for number in 1..=TASKS {
             now += SECOND / 200;
@@ -120,13 +120,13 @@ fn a_busy_node_with_hundreds_of_tasks_waits_for_nothing() {
             say(&mut reports, &cluster, 1, number, said);
             write(&mut reports, &mut cluster, now);
             let next = reports.next_turn().unwrap_or(now);
-            assert!(next < now + SECOND / 10, "task {number} is {state}, which waits");
+            assert!(next < now + SECOND / 10, "the {state} report of task {number} was delayed");
         }
     }
 }
 
 #[test]
-fn one_entry_of_the_log_is_never_large() {
+fn batch_size_is_bounded() {
     let (mut cluster, mut reports) = (cluster(), Reports::default());
     for number in 1..=40 {
         cluster.put(node(number));

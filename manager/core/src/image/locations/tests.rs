@@ -24,7 +24,7 @@ fn avoiding(nodes: &[u128]) -> Wanted {
     Wanted { avoid: nodes.iter().copied().map(node).collect(), ..blob(9) }
 }
 
-/// Nodes from 1 on, ten to a subnet.
+/// Registers nodes numbered from 1, ten per subnet.
 fn cluster(nodes: u128) -> (Holders, Vec<Told>) {
     let mut holders = Holders::default();
     let begin = |number| holders.begin(node(number), &format!("10.0.{}.1:2377", number / 10));
@@ -37,21 +37,22 @@ fn ids(sources: &[Source]) -> Vec<u128> {
 }
 
 #[test]
-fn of_a_crowd_one_is_sent_to_nobody_and_the_work_is_spread() {
+fn only_first_node_uses_registry_and_load_is_spread() {
     let (mut holders, _) = cluster(100);
     let mut given = BTreeMap::<u128, usize>::new();
     for number in 1..=100 {
         let sources = holders.seek(node(number), &blob(9), number * 0x9e37_79b9_7f4a_7c15, NOW);
         assert_eq!(sources.is_empty(), number == 1, "{number}");
         for source in ids(&sources) {
-            assert!(source < number, "{number} waits for {source}, who came later");
+            assert!(source < number, "{number} waits for later node {source}");
             *given.entry(source).or_default() += 1;
         }
     }
     let most = given.values().max().copied().unwrap();
-    assert!(most <= 4 * SOURCES, "one has to serve {most}");
+    assert!(most <= 4 * SOURCES, "one node serves {most} downloads");
 
-    // The first is lost: those behind it rely on the next, in whatever order they find out.
+    // If the first node is lost, the second takes over, regardless of the order in which nodes
+    // retry.
     let told = holders.nodes[&node(1)].told;
     holders.end(node(1), told);
     let without = (2..=100)
@@ -61,7 +62,7 @@ fn of_a_crowd_one_is_sent_to_nobody_and_the_work_is_spread() {
 }
 
 #[test]
-fn who_has_the_image_is_asked_for_all_its_blobs_the_neighbour_first() {
+fn image_holders_serve_all_blobs_nearest_first() {
     let (mut holders, told) = cluster(30);
     for number in [12, 25, 28] {
         let told = told[number as usize - 1];
@@ -74,7 +75,7 @@ fn who_has_the_image_is_asked_for_all_its_blobs_the_neighbour_first() {
     assert_eq!(sources[2].address, "10.0.1.1:2377");
     assert_eq!(ids(&holders.seek(node(21), &avoiding(&[25, 28]), 5, NOW)), [12]);
 
-    // One that has it no more, and one whose session is another by now.
+    // Node 25 removes the image, and node 28 reports from a stale session.
     holders.note(node(25), told[24], std::iter::empty(), [key(1)].into_iter());
     holders.begin(node(28), "");
     holders.note(node(28), told[27], [key(1)].into_iter(), std::iter::empty());
@@ -84,7 +85,7 @@ fn who_has_the_image_is_asked_for_all_its_blobs_the_neighbour_first() {
 }
 
 #[test]
-fn who_has_got_a_blob_is_asked_for_it_for_a_while_and_nothing_is_left_of_it() {
+fn completed_download_is_source_until_expiry() {
     let (mut holders, told) = cluster(3);
     assert!(holders.seek(node(1), &blob(9), 0, NOW).is_empty());
     assert_eq!(ids(&holders.seek(node(2), &blob(9), 0, NOW)), [1]);
@@ -92,7 +93,7 @@ fn who_has_got_a_blob_is_asked_for_it_for_a_while_and_nothing_is_left_of_it() {
     assert_eq!(
         ids(&holders.seek(node(1), &blob(9), 0, NOW)),
         [2],
-        "it has it, though it came later"
+        "a later node with the complete blob is a valid source"
     );
     holders.ended(node(1), key(9), false, NOW);
     assert_eq!(ids(&holders.seek(node(3), &blob(9), 0, REMEMBERED / 2)), [2]);
@@ -104,19 +105,19 @@ fn who_has_got_a_blob_is_asked_for_it_for_a_while_and_nothing_is_left_of_it() {
 }
 
 #[test]
-fn whom_the_registry_fails_is_sent_to_those_behind_it() {
+fn registry_failure_moves_node_to_end_of_queue() {
     let (mut holders, _) = cluster(3);
     assert!(holders.seek(node(1), &blob(9), 0, NOW).is_empty());
     assert_eq!(ids(&holders.seek(node(2), &blob(9), 0, NOW)), [1]);
     let last = Wanted { is_last: true, ..blob(9) };
     assert_eq!(ids(&holders.seek(node(1), &last, 0, NOW)), [2]);
-    assert!(holders.seek(node(2), &avoiding(&[1]), 0, NOW).is_empty(), "now it is the first");
+    assert!(holders.seek(node(2), &avoiding(&[1]), 0, NOW).is_empty(), "node 2 is now first in the queue");
 }
 
 #[test]
-fn two_nodes_keep_an_image_that_a_kept_revision_is_pinned_to() {
+fn two_nodes_keep_images_of_retained_revisions() {
     let digest = |number: u8| format!("sha256:{number:064x}");
-    // All differ in their beginning alone.
+    // The digests differ only in their prefix.
     let digest = |number| digest(0).replacen("sha256:00", &format!("sha256:{number:02x}"), 1);
     let mut cluster_store = Cluster::default();
     let id = ServiceId::from_bits(1);
@@ -134,7 +135,7 @@ fn two_nodes_keep_an_image_that_a_kept_revision_is_pinned_to() {
         let old = Arc::clone(store.service(id).unwrap());
         with_spec(store, &old, spec.clone(), "updated", context).put(store, context, changes);
     });
-    // Each node has its own of that name.
+    // An unpinned name, which each node resolves locally.
     image(&mut spec, "team/tools".to_owned());
     cluster_store.commit(|store, context, changes| {
         let old = Arc::clone(store.service(id).unwrap());
@@ -154,7 +155,7 @@ fn two_nodes_keep_an_image_that_a_kept_revision_is_pinned_to() {
         }
         holders.is_needed(node(number), &[key(image), key(7)], &[], &needed)
     };
-    assert!(needs(3, 1) && needs(2, 1), "one may be lost");
+    assert!(needs(3, 1) && needs(2, 1), "two copies are required");
     assert!(needs(1, 1) && needs(2, 1) && !needs(3, 1));
     assert!(!needs(3, 3), "no service needs it");
     let is_needed = |name: &str| {
@@ -165,11 +166,11 @@ fn two_nodes_keep_an_image_that_a_kept_revision_is_pinned_to() {
     let mut removed = (**cluster_store.store.service(id).unwrap()).clone();
     removed.removing = true;
     cluster_store.put(removed);
-    assert_eq!(Needed::of(&cluster_store.store), Needed::default(), "nobody goes back to it");
+    assert_eq!(Needed::of(&cluster_store.store), Needed::default(), "a removed service needs no images");
 }
 
 #[test]
-fn keys_are_read_as_they_were_packed() {
+fn keys_round_trip_through_pack() {
     let digest = "sha256:9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08";
     let key = ContentKey::of(digest).unwrap();
     let packed = ContentKey::pack([key, ContentKey(1)]);

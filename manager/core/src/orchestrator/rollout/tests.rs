@@ -1,4 +1,4 @@
-//! What is waited for, and what is not.
+//! Tests for rollout evaluation.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -12,7 +12,7 @@ use shoal_proto::v1::{
 use super::*;
 use crate::testing::{Cluster, node, placed, service, spec_of, task};
 
-/// One service, `web`, and somebody who waits for it.
+/// A cluster with service `web` and a rollout watch on it.
 struct Wait {
     cluster: Cluster,
     awaited: Awaited,
@@ -49,7 +49,7 @@ impl Wait {
         self.change(|service| service.update = update(state, message));
     }
 
-    /// A task of the service as it is now, on node 1.
+    /// Creates a task of the service's current spec on node 1.
     fn task(&self, number: u128, state: TaskState, error: &str) -> Task {
         let mut task = placed(task(number, &self.service(), 1), 1, state);
         let since = Some(timestamp(self.cluster.now));
@@ -92,7 +92,7 @@ fn web() -> Service {
 }
 
 #[test]
-fn a_service_is_there_when_its_newest_task_runs_alone() {
+fn converges_when_only_current_task_runs() {
     let mut wait = Wait::new(web());
     wait.waits();
     wait.add(1, TaskState::Starting, "");
@@ -106,7 +106,7 @@ fn a_service_is_there_when_its_newest_task_runs_alone() {
 }
 
 #[test]
-fn what_is_on_a_lost_node_is_not_waited_for() {
+fn ignores_tasks_on_down_nodes() {
     let mut wait = Wait::new(web());
     let mut lost = wait.task(1, TaskState::Running, "");
     lost.desired = TaskState::Shutdown;
@@ -122,7 +122,7 @@ fn what_is_on_a_lost_node_is_not_waited_for() {
 }
 
 #[test]
-fn what_cannot_come_is_not_waited_for() {
+fn fails_on_rejection_or_repeated_exits() {
     let mut wait = Wait::new(web());
     wait.add(1, TaskState::Rejected, "no such image");
     wait.fails("web.1: no such image");
@@ -135,18 +135,19 @@ fn what_cannot_come_is_not_waited_for() {
     wait.cluster.put(third);
     wait.fails("web.1: exit code 1");
 
-    // A command that ends at once, and well.
+    // The command exits immediately with code 0.
     let mut wait = Wait::new(web());
     let mut third = wait.task(1, TaskState::Complete, "");
     third.failures = 2;
     wait.cluster.put(third);
     wait.fails(
-        "web.1: ended 3 times in a row with exit code 0; does it lack a command that goes on?",
+        "web.1: exited 3 times in a row with exit code 0; does it have a long-running foreground \
+         command?",
     );
 }
 
 #[test]
-fn what_has_ended_as_it_was_meant_to_is_there_and_complete() {
+fn intended_completion_counts_as_converged() {
     let condition = RestartCondition::OnFailure.into();
     let mut migrate = web();
     spec_of(&mut migrate).task.get_or_insert_default().restart =
@@ -164,7 +165,7 @@ fn what_has_ended_as_it_was_meant_to_is_there_and_complete() {
 }
 
 #[test]
-fn what_failed_before_the_change_is_no_news_unless_it_is_the_end() {
+fn ignores_earlier_failures_unless_final() {
     let mut wait = Wait::new(web());
     wait.add(1, TaskState::Rejected, "no such image");
     wait.cluster.now += Duration::from_secs(60);
@@ -184,14 +185,14 @@ fn what_failed_before_the_change_is_no_news_unless_it_is_the_end() {
 }
 
 #[test]
-fn while_an_update_goes_on_a_failure_is_the_updaters_to_judge() {
+fn defers_to_updater_during_update() {
     let mut updated = web();
     updated.update = update(UpdateState::Updating, "");
     let mut wait = Wait::new(updated);
     wait.add(1, TaskState::Rejected, "no such image");
     wait.waits();
     wait.update(UpdateState::Paused, "web.1: no such image");
-    wait.fails("service web is not updated any further: web.1: no such image");
+    wait.fails("service web update is paused: web.1: no such image");
     wait.add(2, TaskState::Running, "");
     wait.update(UpdateState::Updating, "");
     wait.waits();
@@ -200,23 +201,23 @@ fn while_an_update_goes_on_a_failure_is_the_updaters_to_judge() {
 }
 
 #[test]
-fn what_somebody_else_does_meanwhile_is_told() {
+fn reports_concurrent_changes() {
     let mut wait = Wait::new(web());
     wait.change(|service| {
         service.spec_version = 2;
         service.update = update(UpdateState::Updating, "");
     });
-    wait.fails("service web was changed by somebody else meanwhile");
+    wait.fails("service web was modified by another request during the rollout");
     wait.update(UpdateState::RollingBack, "exit code 1");
     wait.waits();
     wait.update(UpdateState::RolledBack, "exit code 1");
     wait.fails("service web was rolled back: exit code 1");
     wait.change(|service| service.removing = true);
-    wait.fails("service web was removed meanwhile");
+    wait.fails("service web was removed during the rollout");
 }
 
 #[test]
-fn a_change_that_leaves_an_update_paused_is_judged_by_the_tasks() {
+fn already_paused_update_counts_all_spec_versions() {
     let mut paused = web();
     paused.spec_version = 2;
     paused.update = update(UpdateState::Paused, "exit code 1");
@@ -229,7 +230,7 @@ fn a_change_that_leaves_an_update_paused_is_judged_by_the_tasks() {
 }
 
 #[test]
-fn a_global_service_needs_a_task_on_each_node_that_can_be_reached() {
+fn global_service_needs_task_on_each_reachable_node() {
     let mut global = web();
     spec_of(&mut global).mode.get_or_insert_default().mode = Some(Mode::Global(GlobalMode {}));
     let mut wait = Wait::new(global);
@@ -249,7 +250,7 @@ fn a_global_service_needs_a_task_on_each_node_that_can_be_reached() {
 }
 
 #[test]
-fn a_job_is_there_when_enough_of_this_run_have_ended_well() {
+fn job_converges_when_current_run_completes() {
     let mut job = web();
     let mode = ReplicatedJobMode { max_concurrent: 0, total_completions: 2 };
     spec_of(&mut job).mode.get_or_insert_default().mode = Some(Mode::ReplicatedJob(mode));
@@ -271,14 +272,14 @@ fn a_job_is_there_when_enough_of_this_run_have_ended_well() {
     let now = wait.cluster.now;
     wait.change(|service| service.job = ended(now));
     wait.fails("job web: 1 of 2 tasks failed");
-    // A run that was over before is none of ours.
+    // Ignore the message of a run that finished before the change.
     wait.change(|service| service.job = ended(UNIX_EPOCH));
     assert_eq!(wait.outlook(), Outlook::There);
-    // Unless it has left its work undone.
+    // That run still fails the rollout if it is incomplete.
     wait.add(1, TaskState::Failed, "exit code 1");
     wait.fails("job web: 1 of 2 tasks failed");
     wait.change(|service| service.job.iteration = 3);
-    wait.fails("job web was begun anew by somebody else meanwhile");
+    wait.fails("job web was restarted by another request");
 }
 
 #[test]
@@ -292,7 +293,7 @@ fn a_scheduled_job_is_not_waited_for() {
 }
 
 #[test]
-fn what_runs_for_long_is_known_by_its_youngest_task() {
+fn up_since_uses_newest_task() {
     let mut wait = Wait::new(service(1, "web", 2));
     let up = |wait: &Wait| up_since(&wait.cluster.store, &wait.awaited);
     assert_eq!(up(&wait), None);
@@ -305,11 +306,11 @@ fn what_runs_for_long_is_known_by_its_youngest_task() {
     // Its node's clock is behind.
     second.status.since = Some(timestamp(UNIX_EPOCH));
     wait.cluster.put(second);
-    assert_eq!(up(&wait), Some(wait.cluster.now), "it was not there before it was made");
+    assert_eq!(up(&wait), Some(wait.cluster.now), "the start time is clamped to the creation time");
 }
 
 #[test]
-fn a_task_that_finds_no_node_says_so_rather_than_whom_it_follows() {
+fn scheduling_error_takes_precedence_over_waiting_reason() {
     let mut wait = Wait::new(web());
     let mut task = wait.task(1, TaskState::Pending, "no suitable node");
     task.waiting_for = "waiting for the old web.1 to stop".to_owned();

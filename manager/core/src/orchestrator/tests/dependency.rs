@@ -1,4 +1,4 @@
-//! What `depends_on` waits for. Service web depends on db.
+//! Tests for `depends_on`, with service web depending on db.
 
 use shoal_proto::TaskId;
 use shoal_proto::v1::service_mode::Mode;
@@ -10,7 +10,7 @@ use super::{WEB, reconcile};
 use crate::store::Service;
 use crate::testing::{Cluster, placed, service, spec_of, task};
 
-/// Service web, which depends on db so.
+/// Creates a cluster in which web depends on db with the given condition.
 fn dependent(condition: DependencyCondition, required: bool) -> Cluster {
     let mut cluster = Cluster::default();
     let mut web = service(1, "web", 1);
@@ -34,15 +34,15 @@ fn depends_on_holds_a_task_ready_until_its_condition_is_met() {
     use DependencyCondition::{Completed, Healthy, Started};
     use TaskState::{Complete, Failed, Preparing, Running, Starting};
     for (condition, state, expected) in [
-        (Started, Preparing, "waits for db to start"),
+        (Started, Preparing, "waiting for db to start"),
         (Started, Starting, ""),
         (Started, Running, ""),
         (Started, Complete, ""),
-        (Healthy, Starting, "waits for db to be healthy"),
+        (Healthy, Starting, "waiting for db to be healthy"),
         (Healthy, Running, ""),
-        (Healthy, Complete, "waits for db to be healthy"),
-        (Completed, Running, "waits for db to complete"),
-        (Completed, Failed, "waits for db to complete"),
+        (Healthy, Complete, "waiting for db to be healthy"),
+        (Completed, Running, "waiting for db to complete"),
+        (Completed, Failed, "waiting for db to complete"),
         (Completed, Complete, ""),
     ] {
         let mut cluster = dependent(condition, true);
@@ -50,7 +50,7 @@ fn depends_on_holds_a_task_ready_until_its_condition_is_met() {
         cluster.put(placed(task(1, &db, 1), 1, TaskState::Assigned));
         cluster.put(db);
         let case = format!("{condition:?}, db is {state}");
-        // Held first, so that what is seen later is its release.
+        // Check that the task is held first, so that the next assertion observes its release.
         assert_waits(&mut cluster, &unmet(condition), &case);
         cluster.report(TaskId::from_bits(1), state);
         assert_waits(&mut cluster, expected, &case);
@@ -58,14 +58,14 @@ fn depends_on_holds_a_task_ready_until_its_condition_is_met() {
 }
 
 #[test]
-fn a_health_check_that_passes_is_waited_for_and_an_optional_service_until_it_fails() {
+fn waits_for_health_check_or_failure_of_optional_dependency() {
     for (required, state, health, words) in [
         (true, TaskState::Running, Health::Healthy, ""),
         (
             true,
             TaskState::Running,
             Health::None,
-            "waits for db to be healthy, which has no health check",
+            "waiting for db to be healthy, but it has no health check",
         ),
         (false, TaskState::Failed, Health::Unhealthy, ""),
     ] {
@@ -74,7 +74,7 @@ fn a_health_check_that_passes_is_waited_for_and_an_optional_service_until_it_fai
         let mut own = placed(task(1, &db, 1), 1, TaskState::Starting);
         cluster.put(db);
         cluster.put(own.clone());
-        assert_waits(&mut cluster, "waits for db to be healthy", "it starts");
+        assert_waits(&mut cluster, "waiting for db to be healthy", "it starts");
         own.status.set_state(state);
         own.status.set_health(health);
         cluster.put(own);
@@ -88,31 +88,31 @@ fn unmet(condition: DependencyCondition) -> String {
         DependencyCondition::Healthy => "be healthy",
         DependencyCondition::Completed => "complete",
     };
-    format!("waits for db to {verb}")
+    format!("waiting for db to {verb}")
 }
 
 #[test]
-fn the_end_of_all_replicas_is_waited_for() {
+fn waits_for_all_replicas_to_complete() {
     let mut cluster = dependent(DependencyCondition::Completed, true);
     let db = service(2, "db", 2);
     cluster.put(placed(task(1, &db, 1), 1, TaskState::Complete));
     cluster.put(placed(task(2, &db, 2), 1, TaskState::Running));
     cluster.put(db);
-    assert_waits(&mut cluster, "waits for db to complete", "one of two");
+    assert_waits(&mut cluster, "waiting for db to complete", "one of two");
     cluster.report(TaskId::from_bits(2), TaskState::Complete);
     assert_waits(&mut cluster, "", "both");
 }
 
 #[test]
-fn a_missing_service_holds_only_those_that_require_it() {
-    for (required, expected) in [(true, "waits for db to start"), (false, "")] {
+fn missing_service_blocks_only_if_required() {
+    for (required, expected) in [(true, "waiting for db to start"), (false, "")] {
         let mut cluster = dependent(DependencyCondition::Started, required);
         assert_waits(&mut cluster, expected, "no such service");
     }
 }
 
 #[test]
-fn nobody_waits_for_a_service_that_is_to_have_no_tasks() {
+fn dependency_with_zero_replicas_is_met() {
     use DependencyCondition::{Completed, Healthy, Started};
     for condition in [Started, Healthy, Completed] {
         let mut cluster = dependent(condition, true);
@@ -124,9 +124,9 @@ fn nobody_waits_for_a_service_that_is_to_have_no_tasks() {
 }
 
 #[test]
-fn nobody_waits_until_a_schedule_is_due_unless_for_the_end_of_a_run() {
+fn scheduled_job_counts_as_started_but_not_completed() {
     use DependencyCondition::{Completed, Started};
-    for (condition, expected) in [(Started, ""), (Completed, "waits for db to complete")] {
+    for (condition, expected) in [(Started, ""), (Completed, "waiting for db to complete")] {
         let mut cluster = dependent(condition, true);
         let mut db = service(2, "db", 1);
         let mode = ReplicatedJobMode { max_concurrent: 1, total_completions: 1 };
@@ -139,10 +139,10 @@ fn nobody_waits_until_a_schedule_is_due_unless_for_the_end_of_a_run() {
 }
 
 #[test]
-fn a_task_of_an_older_spec_meets_no_dependency() {
+fn outdated_task_does_not_satisfy_dependency() {
     let mut cluster = dependent(DependencyCondition::Started, true);
     let db = service(2, "db", 1);
     cluster.put(placed(task(1, &db, 1), 1, TaskState::Running));
     cluster.put(Service { spec_version: 2, ..db });
-    assert_waits(&mut cluster, "waits for db to start", "db is being updated");
+    assert_waits(&mut cluster, "waiting for db to start", "db is being updated");
 }

@@ -1,4 +1,4 @@
-//! Services with a task on each node.
+//! Tests for global services.
 
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
@@ -12,7 +12,7 @@ use crate::orchestrator::counts;
 use crate::store::{Change, Meta, Node, Service, Task};
 use crate::testing::{Cluster, node, placed, service, spec_of, task_spec_of};
 
-/// Service web on nodes 1 to 3; all run.
+/// Creates a cluster with global service web running on nodes 1 to 3.
 fn everywhere() -> Cluster {
     everywhere_with(RestartPolicy::default())
 }
@@ -33,7 +33,7 @@ fn everywhere_with(restart: RestartPolicy) -> Cluster {
     cluster
 }
 
-/// Every task comes to run on its node.
+/// Starts every unscheduled task on its pinned node.
 fn run(cluster: &mut Cluster) {
     reconcile(cluster);
     let waiting: Vec<Task> = cluster
@@ -43,7 +43,7 @@ fn run(cluster: &mut Cluster) {
         .map(|task| (**task).clone())
         .collect();
     for task in waiting {
-        let own = task.only_node.expect("it has a node of its own").bits();
+        let own = task.only_node.expect("the task is pinned to a node").bits();
         cluster.put(placed(task, own, TaskState::Running));
     }
     reconcile(cluster);
@@ -63,12 +63,12 @@ fn running_and_wanted(cluster: &Cluster) -> (u64, u64) {
 }
 
 #[test]
-fn each_node_that_fits_has_one_and_keeps_its_slot() {
+fn each_eligible_node_has_one_stable_slot() {
     let mut cluster = everywhere();
     change(&mut cluster, 2, |node| node.spec.set_availability(NodeAvailability::Drain));
     assert_eq!(picture(&cluster), "1:running 2:running/remove 3:running");
     let stopped = cluster.store.tasks().find(|task| task.desired == TaskState::Remove).unwrap();
-    assert_eq!(stopped.stop_reason, "its node is drained");
+    assert_eq!(stopped.stop_reason, "node is drained");
     cluster.agents();
     reconcile(&mut cluster);
     assert_eq!(picture(&cluster), "1:running 3:running");
@@ -82,7 +82,7 @@ fn each_node_that_fits_has_one_and_keeps_its_slot() {
 }
 
 #[test]
-fn a_node_that_is_back_from_a_drain_runs_the_newest_spec_with_the_files_that_it_had() {
+fn reactivated_node_runs_current_spec_with_retained_storage() {
     let mut cluster = everywhere();
     let mut first = (**cluster.store.task(newest(&cluster, "web.2")).unwrap()).clone();
     first.status.container_id = first.id.to_string();
@@ -92,7 +92,7 @@ fn a_node_that_is_back_from_a_drain_runs_the_newest_spec_with_the_files_that_it_
     cluster.apply(vec![Change::Report { task: first.id, status: first.status.clone() }]);
     reconcile(&mut cluster);
     assert_eq!(picture(&cluster), "1:running 2:shutdown/shutdown 3:running");
-    // The others have been updated meanwhile.
+    // The other slots were updated during the drain.
     let web = (**cluster.store.service(WEB).unwrap()).clone();
     cluster.put(Service { spec_version: 2, ..web });
     for slot in ["web.1", "web.3"] {
@@ -107,7 +107,7 @@ fn a_node_that_is_back_from_a_drain_runs_the_newest_spec_with_the_files_that_it_
 }
 
 #[test]
-fn older_files_are_spent_on_a_paused_node_too_when_an_update_is_over() {
+fn old_storage_is_superseded_on_paused_node_after_update() {
     let mut cluster = everywhere();
     change(&mut cluster, 2, |node| node.spec.set_availability(NodeAvailability::Pause));
     let new = (**cluster.store.task(newest(&cluster, "web.2")).unwrap()).clone();
@@ -129,7 +129,7 @@ fn older_files_are_spent_on_a_paused_node_too_when_an_update_is_over() {
 }
 
 #[test]
-fn a_label_that_changes_takes_the_task_away() {
+fn label_change_removes_task() {
     let mut cluster = everywhere();
     change(&mut cluster, 3, |node| {
         node.spec.labels.insert("web".to_owned(), "no".to_owned());
@@ -149,7 +149,7 @@ fn a_paused_node_keeps_its_task_and_gets_none() {
 }
 
 #[test]
-fn a_node_that_is_away_for_a_while_finds_its_task_as_it_was() {
+fn task_is_unchanged_by_temporary_node_outage() {
     let mut cluster = everywhere();
     change(&mut cluster, 2, |node| node.status.set_state(NodeState::Down));
     assert_eq!(picture(&cluster), "1:running 2:running 3:running");
@@ -159,7 +159,7 @@ fn a_node_that_is_away_for_a_while_finds_its_task_as_it_was() {
 }
 
 #[test]
-fn what_a_node_has_done_it_does_not_do_again_after_a_drain() {
+fn completed_task_is_not_rerun_after_drain() {
     let mut restart = RestartPolicy::default();
     restart.set_condition(RestartCondition::OnFailure);
     let mut cluster = everywhere_with(restart);
@@ -178,7 +178,7 @@ fn what_a_node_has_done_it_does_not_do_again_after_a_drain() {
     change(&mut cluster, 2, |node| node.spec.set_availability(NodeAvailability::Active));
     run(&mut cluster);
     assert_eq!((picture(&cluster).as_str(), counted(&cluster)), (done, (1, 1, 2)));
-    // A newer spec is something else to do.
+    // A completion does not carry over to a newer spec.
     change(&mut cluster, 2, |node| node.spec.set_availability(NodeAvailability::Drain));
     let web = (**cluster.store.service(WEB).unwrap()).clone();
     cluster.put(Service { spec_version: web.spec_version + 1, ..web });

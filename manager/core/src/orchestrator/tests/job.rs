@@ -1,4 +1,4 @@
-//! Services whose tasks end, and those that are run again and again.
+//! Tests for jobs and scheduled jobs.
 
 mod properties;
 
@@ -46,7 +46,7 @@ fn scheduled(cron: &str, concurrency: ConcurrencyPolicy) -> ServiceSpec {
 impl Script {
     fn new(spec: ServiceSpec) -> Self {
         let mut cluster = Cluster::default();
-        // The beginning of an hour.
+        // Start exactly on the hour.
         cluster.now = std::time::UNIX_EPOCH + Duration::from_secs(1_700_002_800);
         cluster.put(node(1));
         cluster.commit(|store, context, changes| {
@@ -78,17 +78,17 @@ impl Script {
         self.look();
     }
 
-    /// The slot's task comes to run on its own node, and ends well.
+    /// Runs the slot's task to successful completion on its pinned node.
     fn complete(&mut self, slot: &str) {
         let task = self.cluster.store.task(newest(&self.cluster, slot)).unwrap();
-        let own = task.only_node.expect("it has a node of its own").bits();
+        let own = task.only_node.expect("the task is pinned to a node").bits();
         let running = placed((**task).clone(), own, TaskState::Running);
         self.cluster.put(running);
         self.end(slot, TaskState::Complete);
     }
 
     fn service(&self) -> Service {
-        (**self.cluster.store.service(WEB).expect("it is there")).clone()
+        (**self.cluster.store.service(WEB).expect("the service exists")).clone()
     }
 
     #[track_caller]
@@ -98,7 +98,7 @@ impl Script {
 }
 
 #[test]
-fn so_many_tasks_end_well_and_only_so_many_run_at_once() {
+fn reaches_completions_within_concurrency_limit() {
     let mut script = Script::new(job(2, 3));
     script.is("1:new 2:new");
     script.run();
@@ -120,7 +120,7 @@ fn so_many_tasks_end_well_and_only_so_many_run_at_once() {
 }
 
 #[test]
-fn a_job_that_is_given_up_says_so() {
+fn reports_exhausted_retries() {
     let mut spec = job(0, 2);
     let restart = RestartPolicy { max_attempts: 1, ..RestartPolicy::default() };
     spec.task.get_or_insert_default().restart = Some(restart);
@@ -137,11 +137,11 @@ fn a_job_that_is_given_up_says_so() {
 }
 
 #[test]
-fn another_spec_runs_the_job_anew() {
+fn spec_change_starts_new_run() {
     let mut script = Script::new(job(1, 1));
     script.run();
     script.run_anew();
-    // The old one is told to stop, and a new one is made at once: it is another run.
+    // The new run's task is created immediately, while the old task is still stopping.
     script.is("1:running/shutdown 1:new");
     script.run();
     script.run();
@@ -151,7 +151,7 @@ fn another_spec_runs_the_job_anew() {
 }
 
 impl Script {
-    /// The same with a change that begins another run.
+    /// Forces an update that starts a new run.
     fn run_anew(&mut self) {
         let old = self.service();
         let mut spec = (*old.spec).clone();
@@ -164,7 +164,7 @@ impl Script {
 }
 
 #[test]
-fn a_run_that_is_fenced_begins_when_the_one_before_has_certainly_ended() {
+fn fenced_run_waits_for_previous_run_to_stop() {
     let mut spec = job(1, 1);
     spec.task.get_or_insert_default().fenced = true;
     let mut script = Script::new(spec);
@@ -188,7 +188,7 @@ fn a_run_that_is_fenced_begins_when_the_one_before_has_certainly_ended() {
 }
 
 #[test]
-fn what_a_run_needs_no_more_is_forgotten_with_its_node() {
+fn unneeded_task_on_down_node_is_deleted() {
     let mut script = Script::new(job(2, 2));
     script.run();
     let mut lost = node(1);
@@ -201,9 +201,9 @@ fn what_a_run_needs_no_more_is_forgotten_with_its_node() {
 }
 
 #[test]
-fn a_global_job_ends_well_once_on_each_node() {
+fn global_job_completes_once_per_node() {
     let mut script = Script::new(global_job());
-    // It comes while the run goes on.
+    // A node joins during the run.
     script.cluster.put(node(2));
     script.look();
     script.is("1:new 2:new");
@@ -213,7 +213,7 @@ fn a_global_job_ends_well_once_on_each_node() {
 }
 
 #[test]
-fn a_global_job_that_no_node_fits_is_not_over_and_runs_on_the_first_that_does() {
+fn global_job_waits_for_eligible_node() {
     let mut spec = global_job();
     let placement =
         Placement { constraints: vec!["node.labels.disk==ssd".to_owned()], ..Placement::default() };
@@ -231,7 +231,7 @@ fn a_global_job_that_no_node_fits_is_not_over_and_runs_on_the_first_that_does() 
 }
 
 #[test]
-fn a_global_job_that_is_over_gets_nothing_more_until_it_is_run_again() {
+fn finished_global_job_ignores_new_nodes_until_rerun() {
     let mut script = Script::new(global_job());
     let mut drained = node(2);
     drained.spec.set_availability(NodeAvailability::Drain);
@@ -255,7 +255,7 @@ fn a_global_job_that_is_over_gets_nothing_more_until_it_is_run_again() {
 }
 
 #[test]
-fn a_schedule_begins_a_run_when_it_is_due() {
+fn schedule_starts_run_when_due() {
     let mut script = Script::new(scheduled("*/5 * * * *", ConcurrencyPolicy::Forbid));
     script.is("");
     script.wait(299);
@@ -272,7 +272,7 @@ fn a_schedule_begins_a_run_when_it_is_due() {
 }
 
 #[test]
-fn a_run_that_goes_on_when_the_next_is_due() {
+fn applies_concurrency_policy_to_overlapping_runs() {
     for (policy, expected) in [
         (ConcurrencyPolicy::Forbid, "1:running"),
         (ConcurrencyPolicy::Allow, "1:running 1:new"),
@@ -284,14 +284,14 @@ fn a_run_that_goes_on_when_the_next_is_due() {
         script.wait(300);
         script.is(expected);
         if policy == ConcurrencyPolicy::Forbid {
-            let words = "the run that was due last was left out: run 1 still went on";
+            let words = "the last scheduled run was skipped: run 1 was still in progress";
             assert_eq!(script.service().job.message, words);
         }
     }
 }
 
 #[test]
-fn what_was_missed_is_made_up_for_once_or_left_out() {
+fn missed_runs_are_caught_up_once_or_skipped() {
     let mut script = Script::new(scheduled("*/5 * * * *", ConcurrencyPolicy::Forbid));
     script.wait(3600 + 60);
     script.is("1:new");
@@ -303,14 +303,14 @@ fn what_was_missed_is_made_up_for_once_or_left_out() {
     let mut script = Script::new(spec);
     script.wait(3600 + 60);
     script.is("");
-    let words = "the run that was due last was left out: it was 60 s late";
+    let words = "the last scheduled run was skipped: it was 60 s late";
     assert_eq!(script.service().job.message, words);
     script.wait(240);
     script.is("1:new");
 }
 
 #[test]
-fn a_clock_that_was_ahead_stops_no_schedule() {
+fn schedule_recovers_from_fast_clock() {
     let mut script = Script::new(scheduled("*/5 * * * *", ConcurrencyPolicy::Forbid));
     let month = 30 * 86_400;
     script.wait(month);
@@ -326,7 +326,7 @@ fn a_clock_that_was_ahead_stops_no_schedule() {
 }
 
 #[test]
-fn a_run_that_a_clock_a_little_ahead_has_begun_is_not_begun_again() {
+fn small_clock_skew_does_not_repeat_run() {
     let mut script = Script::new(scheduled("*/5 * * * *", ConcurrencyPolicy::Forbid));
     script.wait(300);
     script.run();
@@ -340,7 +340,7 @@ fn a_run_that_a_clock_a_little_ahead_has_begun_is_not_begun_again() {
 }
 
 #[test]
-fn a_schedule_that_is_suspended_begins_nothing() {
+fn suspended_schedule_starts_no_runs() {
     let mut spec = scheduled("*/5 * * * *", ConcurrencyPolicy::Forbid);
     spec.schedule.as_mut().unwrap().suspended = true;
     let mut script = Script::new(spec);
@@ -350,7 +350,7 @@ fn a_schedule_that_is_suspended_begins_nothing() {
 }
 
 #[test]
-fn a_task_whose_node_is_lost_is_not_given_up() {
+fn lost_task_is_replaced_despite_restart_none() {
     let mut spec = job(1, 1);
     let mut once = RestartPolicy::default();
     once.set_condition(RestartCondition::None);
@@ -366,7 +366,7 @@ fn a_task_whose_node_is_lost_is_not_given_up() {
 }
 
 #[test]
-fn one_that_still_stops_counts_among_those_at_once() {
+fn stopping_task_counts_toward_concurrency() {
     let mut script = Script::new(job(1, 2));
     script.run();
     let mut drained = node(1);
@@ -379,7 +379,7 @@ fn one_that_still_stops_counts_among_those_at_once() {
 }
 
 #[test]
-fn what_a_node_has_done_is_not_done_again_after_a_drain() {
+fn completed_task_is_not_rerun_after_drain() {
     let mut script = Script::new(global_job());
     script.complete("web.1");
     for availability in [NodeAvailability::Drain, NodeAvailability::Active] {

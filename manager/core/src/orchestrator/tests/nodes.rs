@@ -1,4 +1,4 @@
-//! Nodes that are lost, come back, or are to be emptied.
+//! Tests for nodes that go down, recover or are drained.
 
 use shoal_proto::NodeId;
 use shoal_proto::v1::{NodeAvailability, NodeState, TaskState};
@@ -7,7 +7,7 @@ use super::{Memory, newest, picture, reconcile, reconcile_with};
 use crate::store::Attachment;
 use crate::testing::{Cluster, attached, network, node, placed, service};
 
-/// A service of two tasks: one on node 1, one on node 2.
+/// Creates a service with one running task on each of nodes 1 and 2.
 fn running() -> Cluster {
     let mut cluster = Cluster::default();
     cluster.put(node(1));
@@ -32,7 +32,7 @@ fn change(cluster: &mut Cluster, number: u128, change: impl FnOnce(&mut crate::s
 }
 
 #[test]
-fn what_ran_on_a_lost_node_is_replaced_at_once_and_not_waited_for() {
+fn task_on_down_node_is_replaced_immediately() {
     let mut cluster = running();
     change(&mut cluster, 1, |node| node.status.set_state(NodeState::Down));
     assert_eq!(picture(&cluster), "1:running 1:new 2:running");
@@ -40,7 +40,7 @@ fn what_ran_on_a_lost_node_is_replaced_at_once_and_not_waited_for() {
     let task = (**cluster.store.task(id).unwrap()).clone();
     cluster.put(placed(task, 2, TaskState::Running));
     reconcile(&mut cluster);
-    // Back again, it is told to stop what is no longer wanted.
+    // When the node returns, it must stop the replaced task.
     change(&mut cluster, 1, |node| node.status.set_state(NodeState::Ready));
     assert_eq!(picture(&cluster), "1:running/shutdown 1:running 2:running");
     cluster.agents();
@@ -49,7 +49,7 @@ fn what_ran_on_a_lost_node_is_replaced_at_once_and_not_waited_for() {
 }
 
 #[test]
-fn a_node_that_is_back_before_another_has_taken_over_keeps_its_task() {
+fn node_that_returns_before_replacement_keeps_task() {
     let mut cluster = running();
     let id = newest(&cluster, "web.1");
     change(&mut cluster, 1, |node| node.status.set_state(NodeState::Down));
@@ -61,7 +61,7 @@ fn a_node_that_is_back_before_another_has_taken_over_keeps_its_task() {
 }
 
 #[test]
-fn what_is_lost_gives_up_the_address_that_its_successor_asks_for() {
+fn lost_task_releases_static_address() {
     let mut cluster = running();
     let net = network(1, "net", "10.9.0.0/24");
     let mut asked = attached(&net);
@@ -86,7 +86,7 @@ fn what_is_lost_gives_up_the_address_that_its_successor_asks_for() {
 }
 
 #[test]
-fn a_service_is_removed_though_a_node_of_its_is_lost() {
+fn service_removal_completes_despite_down_node() {
     let mut cluster = running();
     change(&mut cluster, 1, |node| node.status.set_state(NodeState::Down));
     let web = (**cluster.store.service_by_name("web").unwrap()).clone();
@@ -98,7 +98,7 @@ fn a_service_is_removed_though_a_node_of_its_is_lost() {
 }
 
 #[test]
-fn a_node_is_emptied_when_others_are_ready_to_take_over() {
+fn drain_stops_task_once_replacement_is_ready() {
     let mut cluster = running();
     change(&mut cluster, 1, |node| node.spec.set_availability(NodeAvailability::Drain));
     let waits = "(waiting for the old web.1 to stop)";
@@ -114,7 +114,7 @@ fn a_node_is_emptied_when_others_are_ready_to_take_over() {
 }
 
 #[test]
-fn a_node_is_emptied_also_when_nothing_can_take_over() {
+fn drain_stops_task_without_schedulable_replacement() {
     let mut cluster = running();
     change(&mut cluster, 1, |node| node.spec.set_availability(NodeAvailability::Drain));
     let id = newest(&cluster, "web.1");
@@ -129,7 +129,7 @@ fn a_node_is_emptied_also_when_nothing_can_take_over() {
     );
 }
 
-/// The service of [`running`] with fencing; both tasks run.
+/// Creates the cluster from [`running`] with fencing enabled.
 fn fenced() -> Cluster {
     let mut cluster = running();
     let web = (**cluster.store.service_by_name("web").unwrap()).clone();
@@ -150,31 +150,31 @@ fn lose(cluster: &mut Cluster, number: u128) {
 }
 
 #[test]
-fn what_is_fenced_is_replaced_when_its_lease_has_run_out() {
+fn fenced_task_is_replaced_after_lease_expires() {
     let mut cluster = fenced();
     let mut memory = Memory::default();
     let mut node = (**cluster.store.node(NodeId::from_bits(1)).unwrap()).clone();
     node.status.set_state(NodeState::Down);
     cluster.put(node);
     reconcile_with(&mut cluster, &mut memory);
-    assert!(picture(&cluster).starts_with("1:running 1:new/ready (waits until node-1"));
+    assert!(picture(&cluster).starts_with("1:running 1:new/ready (waiting for unreachable node node-1"));
     let id = newest(&cluster, "web.1");
     let task = (**cluster.store.task(id).unwrap()).clone();
     cluster.put(placed(task, 2, TaskState::Ready));
-    // The lease, and what a leader that was cut off may have added to it.
+    // The lease plus the margin for renewals by a partitioned leader.
     let lease = crate::settings::FENCING_LEASE + std::time::Duration::from_secs(2);
     cluster.now += lease - std::time::Duration::from_millis(1);
     reconcile_with(&mut cluster, &mut memory);
     let held = (**cluster.store.task(id).unwrap()).clone();
     assert_eq!(held.desired, TaskState::Ready);
-    assert!(held.waiting_for.contains("node-1, which is out of reach"), "{}", held.waiting_for);
+    assert!(held.waiting_for.contains("unreachable node node-1"), "{}", held.waiting_for);
     cluster.now += std::time::Duration::from_millis(1);
     reconcile_with(&mut cluster, &mut memory);
     assert_eq!(cluster.store.task(id).unwrap().desired, TaskState::Running);
 }
 
 #[test]
-fn what_is_fenced_goes_on_when_its_node_is_back_and_is_replaced_at_once_when_that_is_removed() {
+fn fence_is_lifted_when_node_returns_or_is_removed() {
     let mut cluster = fenced();
     lose(&mut cluster, 1);
     change(&mut cluster, 1, |node| node.status.set_state(NodeState::Ready));
@@ -192,7 +192,7 @@ fn what_is_fenced_goes_on_when_its_node_is_back_and_is_replaced_at_once_when_tha
 }
 
 #[test]
-fn a_fenced_slot_that_is_given_up_and_wanted_again_waits_too() {
+fn fencing_survives_scaling_down_and_up() {
     let mut cluster = fenced();
     lose(&mut cluster, 1);
     let scale = |cluster: &mut Cluster, replicas| {

@@ -1,4 +1,4 @@
-//! Tasks that move to nodes that came.
+//! Tests for rebalancing tasks onto new nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::orchestrator::rebalance;
 use crate::store::{Change, Meta, Task};
 use crate::testing::{Cluster, node, placed, service, task};
 
-/// Service web with so many tasks on each node.
+/// Creates service web with the given number of tasks on each node.
 fn uneven(on: bool, counts: &[u128]) -> Cluster {
     let mut cluster = Cluster::default();
     let spec = Some(ClusterSpec { rebalance: on, ..ClusterSpec::default() });
@@ -43,14 +43,14 @@ fn of(cluster: &Cluster, host: u128) -> usize {
 }
 
 #[test]
-fn nothing_moves_unasked_or_when_it_is_even() {
+fn moves_only_if_enabled_and_unbalanced() {
     assert_eq!(moved(&mut uneven(false, &[4, 0]), &mut Memory::default()), 0);
     assert_eq!(moved(&mut uneven(true, &[2, 1]), &mut Memory::default()), 0);
     assert_eq!(moved(&mut uneven(true, &[4, 0]), &mut Memory::default()), 1);
 }
 
 #[test]
-fn one_after_the_other_is_replaced_before_it_stops() {
+fn moves_one_task_at_a_time_after_replacement_is_ready() {
     let mut cluster = uneven(true, &[4, 0]);
     let mut memory = Memory::default();
     let mut moves = 0;
@@ -60,7 +60,7 @@ fn one_after_the_other_is_replaced_before_it_stops() {
         }
         moves += 1;
         let new: Arc<Task> =
-            cluster.store.tasks().find(|task| task.node.is_none()).expect("a new one").clone();
+            cluster.store.tasks().find(|task| task.node.is_none()).expect("a replacement task exists").clone();
         assert_eq!(new.desired, TaskState::Ready);
         assert_eq!(of(&cluster, 1), 5 - moves, "{}", picture(&cluster));
         cluster.put(placed((*new).clone(), 2, TaskState::Ready));
@@ -68,7 +68,7 @@ fn one_after_the_other_is_replaced_before_it_stops() {
             reconcile_with(&mut cluster, &mut memory);
             cluster.agents();
         }
-        // Not before its time.
+        // No task moves before the interval has elapsed.
         assert_eq!(moved(&mut cluster, &mut memory), 0);
         cluster.now += Duration::from_secs(10);
     }
@@ -76,23 +76,23 @@ fn one_after_the_other_is_replaced_before_it_stops() {
 }
 
 #[test]
-fn one_that_finds_no_room_stays() {
+fn move_is_canceled_without_capacity() {
     let mut cluster = uneven(true, &[2, 0]);
     let mut memory = Memory::default();
     assert_eq!(moved(&mut cluster, &mut memory), 1);
-    let new = cluster.store.tasks().find(|task| task.node.is_none()).expect("a new one").clone();
+    let new = cluster.store.tasks().find(|task| task.node.is_none()).expect("a replacement task exists").clone();
     let mut held = (*new).clone();
     held.status.error = "no suitable node".to_owned();
     cluster.put(held);
     reconcile_with(&mut cluster, &mut memory);
     assert_eq!(picture(&cluster), "1:running 2:running");
-    // It is not tried again and again.
+    // The failed move is not retried.
     cluster.now += Duration::from_secs(60);
     assert_eq!(moved(&mut cluster, &mut memory), 0);
 }
 
 #[test]
-fn what_was_mended_once_is_mended_again() {
+fn rebalances_again_after_new_imbalance() {
     let mut cluster = uneven(true, &[2, 0]);
     let mut memory = Memory::default();
     for (from, to) in [(1, 2), (2, 1)] {
@@ -106,7 +106,7 @@ fn what_was_mended_once_is_mended_again() {
         assert_eq!((of(&cluster, 1), of(&cluster, 2)), (1, 1));
         cluster.now += Duration::from_secs(20);
         assert_eq!(moved(&mut cluster, &mut memory), 0);
-        // All come to be on the other node.
+        // Put all tasks on the other node.
         let last =
             cluster.store.tasks().find(|task| task.is_live() && task.node == Some(node(from).id));
         let last = (**last.expect("one")).clone();
@@ -116,7 +116,7 @@ fn what_was_mended_once_is_mended_again() {
 }
 
 #[test]
-fn nobody_is_moved_away_from_volumes_without_a_name() {
+fn tasks_with_anonymous_volumes_are_not_moved() {
     for has_volumes in [false, true] {
         let mut cluster = uneven(true, &[4, 0]);
         let reports = cluster.store.tasks().map(|task| {

@@ -1,4 +1,4 @@
-//! In which order stacks, services and networks go.
+//! Tests for the removal order of stacks, services and networks.
 
 use shoal_proto::v1::{Dependency, TaskState};
 use shoal_proto::{NodeId, StackId};
@@ -7,14 +7,14 @@ use super::{act, newest, picture, reconcile};
 use crate::store::{Key, Stack};
 use crate::testing::{Cluster, attached, network, service, spec_of, stack, task_spec_of};
 
-/// Kinds and numbers of all objects but tasks.
+/// Returns the keys of all objects except tasks.
 fn standing(cluster: &Cluster) -> Vec<Key> {
     let keys = cluster.store.objects().map(|object| object.key());
     keys.filter(|key| !matches!(key, Key::Task(_))).collect()
 }
 
 #[test]
-fn a_stack_goes_after_its_last_task() {
+fn stack_is_deleted_after_last_task() {
     let mut cluster = Cluster::default();
     let mut net = network(1, "app_net", "");
     let mut web = service(1, "web", 3);
@@ -37,17 +37,17 @@ fn a_stack_goes_after_its_last_task() {
     {
         act(&mut cluster, &format!("shutdown {ended}"));
         assert_eq!(picture(&cluster), left);
-        assert_eq!(standing(&cluster), whole, "after the end of {ended}");
+        assert_eq!(standing(&cluster), whole, "after {ended} stopped");
     }
     let last = newest(&cluster, "web.2");
     cluster.report(last, TaskState::Failed);
     reconcile(&mut cluster);
     let left: Vec<Key> = cluster.store.objects().map(|object| object.key()).collect();
-    assert_eq!(left, [Key::Node(NodeId::from_bits(1))], "where its tasks were");
+    assert_eq!(left, [Key::Node(NodeId::from_bits(1))], "only the node remains");
 }
 
 #[test]
-fn a_service_goes_after_those_that_depend_on_it_unless_they_do_so_in_a_circle() {
+fn dependents_are_removed_first_unless_cyclic() {
     for (of_db, leaving) in [(None, vec!["web"]), (Some("web"), vec!["web", "db"])] {
         let mut cluster = Cluster::default();
         let app = Stack { removing: true, ..stack(1, "app") };
@@ -68,7 +68,7 @@ fn a_service_goes_after_those_that_depend_on_it_unless_they_do_so_in_a_circle() 
 }
 
 #[test]
-fn a_network_that_its_stack_dropped_goes_when_nothing_is_attached() {
+fn undeclared_network_is_deleted_once_unused() {
     let mut cluster = Cluster::default();
     let mut net = network(1, "app_net", "");
     net.stack = Some(StackId::from_bits(1));

@@ -1,4 +1,4 @@
-//! Whether a slot gets a new task, how long that one waits, and what is kept of the old ones.
+//! Tests for restart policies, backoff and task history.
 
 mod properties;
 
@@ -14,8 +14,8 @@ use crate::node;
 use crate::store::Change;
 use crate::testing::{Cluster, placed, service, task_spec_of};
 
-/// Seconds that each task of the slot is held back, until none comes, when every task ends so
-/// `life` seconds after it may start.
+/// Returns the start delay in seconds of each successive task in a slot, when every task reaches
+/// state `end` after `life` seconds.
 fn waits(policy: RestartPolicy, end: TaskState, life: u64, tasks: usize) -> Vec<u64> {
     let mut cluster = Cluster::default();
     let mut web = service(1, "web", 1);
@@ -47,7 +47,7 @@ fn back_off_starts_at_once_and_doubles_up_to_five_minutes() {
 }
 
 #[test]
-fn back_off_starts_at_the_policys_delay() {
+fn backoff_starts_at_policy_delay() {
     let policy =
         RestartPolicy { delay: seconds(5), window: seconds(3600), ..RestartPolicy::default() };
     let waits = waits(policy, TaskState::Failed, 1, 9);
@@ -55,11 +55,11 @@ fn back_off_starts_at_the_policys_delay() {
 }
 
 #[test]
-fn a_task_that_lived_through_the_window_starts_the_count_again() {
+fn surviving_window_resets_failure_count() {
     for (life, end, expected) in [
         (9, TaskState::Failed, [0, 0, 1]),
         (10, TaskState::Failed, [0, 0, 0]),
-        // It never ran, however long it took to find that out.
+        // A rejected task never ran, however long the rejection took.
         (60, TaskState::Rejected, [0, 0, 1]),
     ] {
         assert_eq!(waits(RestartPolicy::default(), end, life, 3), expected, "{life} s, {end}");
@@ -67,12 +67,12 @@ fn a_task_that_lived_through_the_window_starts_the_count_again() {
 }
 
 #[test]
-fn one_that_never_was_healthy_has_not_come_up_however_long_it_tried() {
+fn never_healthy_task_does_not_reset_failure_count() {
     for (state, health, failures) in [
         (TaskState::Failed, Health::Starting, 3),
         (TaskState::Failed, Health::Unhealthy, 1),
         (TaskState::Failed, Health::None, 1),
-        // It had done its work before the first check.
+        // The task succeeded before its first health check.
         (TaskState::Complete, Health::Starting, 1),
     ] {
         let mut cluster = Cluster::default();
@@ -101,20 +101,20 @@ fn restarts_stop_after_max_attempts() {
 }
 
 #[test]
-fn the_time_that_a_task_is_held_back_is_not_counted_as_its_life() {
+fn backoff_does_not_count_as_lifetime() {
     let policy = RestartPolicy { delay: seconds(5), max_attempts: 3, ..RestartPolicy::default() };
     assert_eq!(waits(policy, TaskState::Failed, 1, 9), [0, 5, 10, 20]);
 }
 
 #[test]
-fn what_somebody_has_restarted_is_there_again_at_once_whatever_the_policy() {
+fn manual_restart_is_immediate_regardless_of_policy() {
     let never = RestartPolicy { max_attempts: 1, ..RestartPolicy::default() };
     let never = RestartPolicy { condition: RestartCondition::None.into(), ..never };
     assert_eq!(waits(never, TaskState::Shutdown, 1, 5), [0; 5]);
 }
 
 #[test]
-fn the_condition_says_which_ends_are_followed_by_a_new_task() {
+fn restart_condition_selects_restarted_states() {
     use RestartCondition::{Any, None as Never, OnFailure};
     use TaskState::{Complete, Failed};
     for (condition, end, tasks) in [
@@ -131,7 +131,7 @@ fn the_condition_says_which_ends_are_followed_by_a_new_task() {
 }
 
 #[test]
-fn a_slot_keeps_its_five_newest_ended_tasks() {
+fn slot_keeps_five_newest_terminated_tasks() {
     let mut cluster = Cluster::default();
     cluster.put(service(1, "web", 1));
     reconcile(&mut cluster);
@@ -147,11 +147,11 @@ fn a_slot_keeps_its_five_newest_ended_tasks() {
 }
 
 #[test]
-fn a_task_that_is_held_back_says_until_when_and_why() {
+fn backoff_message_has_time_and_cause() {
     for (end, words) in [
-        (TaskState::Failed, "starts again at 22:13:25 UTC after a failure"),
-        (TaskState::Rejected, "starts again at 22:13:25 UTC after a failure"),
-        (TaskState::Complete, "starts again at 22:13:25 UTC"),
+        (TaskState::Failed, "restarting at 22:13:25 UTC after a failure"),
+        (TaskState::Rejected, "restarting at 22:13:25 UTC after a failure"),
+        (TaskState::Complete, "restarting at 22:13:25 UTC"),
     ] {
         let mut cluster = Cluster::default();
         let mut web = service(1, "web", 1);
@@ -168,7 +168,7 @@ fn a_task_that_is_held_back_says_until_when_and_why() {
 }
 
 #[test]
-fn a_task_that_ends_well_again_and_again_is_asked_for_its_command() {
+fn repeated_clean_exits_show_command_hint() {
     let mut cluster = Cluster::default();
     cluster.put(service(1, "web", 1));
     reconcile(&mut cluster);
@@ -180,21 +180,22 @@ fn a_task_that_ends_well_again_and_again_is_asked_for_its_command() {
         cluster.report(task.id, TaskState::Complete);
         reconcile(&mut cluster);
         let held = cluster.store.task(newest(&cluster, "web.1")).unwrap();
-        let hint = ": ended 3 times in a row with exit code 0; does it lack a command";
+        let hint = ": exited 3 times in a row with exit code 0; does it have a long-running foreground \
+             command";
         is_asked.push(held.status.message.contains(hint));
     }
     assert_eq!(is_asked, [false, false, true]);
 }
 
 #[test]
-fn a_policys_own_delay_may_be_longer_than_back_off() {
+fn policy_delay_may_exceed_max_backoff() {
     let policy =
         RestartPolicy { delay: seconds(3600), window: seconds(7200), ..RestartPolicy::default() };
     assert_eq!(waits(policy, TaskState::Failed, 1, 3), [0, 3600, 3600]);
 }
 
 #[test]
-fn a_slot_that_makes_room_again_and_again_pauses() {
+fn repeated_preemption_backs_off() {
     let mut cluster = Cluster::default();
     cluster.put(service(1, "web", 1));
     reconcile(&mut cluster);
@@ -215,7 +216,7 @@ fn a_slot_that_makes_room_again_and_again_pauses() {
     assert_eq!(waits, [0, 1, 2, 4, 0]);
 }
 
-/// Service web, whose tasks may end well, with that many replicas.
+/// Creates service web with the on-failure restart policy.
 fn that_may_end(replicas: u64) -> Cluster {
     let mut cluster = Cluster::default();
     let mut web = service(1, "web", replicas);
@@ -227,7 +228,7 @@ fn that_may_end(replicas: u64) -> Cluster {
 }
 
 #[test]
-fn what_is_done_is_done_whatever_becomes_of_its_node() {
+fn completion_survives_node_removal() {
     let mut cluster = that_may_end(1);
     act(&mut cluster, "place");
     act(&mut cluster, "complete web.1");
@@ -239,13 +240,13 @@ fn what_is_done_is_done_whatever_becomes_of_its_node() {
         .unwrap();
     reconcile(&mut cluster);
     assert_eq!(picture(&cluster), "1:complete");
-    // Another spec is other work.
+    // A completion does not carry over to a new spec.
     act(&mut cluster, "update");
     assert_eq!(picture(&cluster), "1:complete/shutdown 1:new");
 }
 
 #[test]
-fn each_replica_ends_by_itself_and_scaling_makes_further_ones() {
+fn replicas_complete_independently_and_scaling_adds_slots() {
     let mut cluster = that_may_end(2);
     act(&mut cluster, "place");
     act(&mut cluster, "complete web.1");
@@ -257,7 +258,7 @@ fn each_replica_ends_by_itself_and_scaling_makes_further_ones() {
 }
 
 #[test]
-fn what_was_given_up_is_tried_again_when_somebody_asks_and_what_is_done_is_not() {
+fn retry_restarts_failed_but_not_completed_slots() {
     let mut cluster = that_may_end(2);
     let mut web = (**cluster.store.service(WEB).unwrap()).clone();
     let never = RestartCondition::None.into();
@@ -282,7 +283,7 @@ fn what_was_given_up_is_tried_again_when_somebody_asks_and_what_is_done_is_not()
 }
 
 #[test]
-fn what_is_done_is_done_also_when_the_next_leader_has_a_clock_behind() {
+fn completion_survives_clock_moving_backward() {
     let mut cluster = that_may_end(1);
     act(&mut cluster, "place");
     cluster.now -= Duration::from_secs(1800);
@@ -293,7 +294,7 @@ fn what_is_done_is_done_also_when_the_next_leader_has_a_clock_behind() {
 }
 
 #[test]
-fn no_pause_is_longer_than_its_delay_when_the_clock_was_ahead() {
+fn fast_clock_does_not_extend_backoff() {
     let day = Duration::from_secs(86_400);
     let mut cluster = Cluster::default();
     let mut web = service(1, "web", 1);
@@ -311,7 +312,7 @@ fn no_pause_is_longer_than_its_delay_when_the_clock_was_ahead() {
     cluster.now -= day;
     assert_eq!(held_until(&cluster, held), None);
 
-    // Its end is told by that clock too.
+    // The task's exit is also timestamped by the fast clock.
     act(&mut cluster, "place");
     cluster.now += day;
     cluster.report(held, TaskState::Failed);
@@ -322,7 +323,7 @@ fn no_pause_is_longer_than_its_delay_when_the_clock_was_ahead() {
 }
 
 #[test]
-fn one_try_is_one_also_when_its_node_is_removed() {
+fn node_removal_does_not_retry_with_restart_none() {
     let mut cluster = Cluster::default();
     let mut web = service(1, "web", 1);
     let condition = RestartCondition::None.into();

@@ -1,5 +1,5 @@
-//! Rolling updates: the tasks of service web that are not over, `SLOT:VERSION` with the state where
-//! that is not running, and what the service says of its update.
+//! Rolling update tests. Expectations list the non-terminal tasks of service web as `SLOT:VERSION`,
+//! with the state unless it is running, followed by the update status.
 
 mod properties;
 
@@ -38,7 +38,7 @@ struct Script {
 }
 
 impl Script {
-    /// So many replicas that all run.
+    /// Creates a service with `replicas` running tasks.
     fn new(replicas: u64, config: UpdateConfig) -> Self {
         let rollback = UpdateConfig { parallelism: Some(0), ..self::config() };
         Self::with_rollback(replicas, config, rollback)
@@ -58,7 +58,7 @@ impl Script {
     }
 
     fn service(&self) -> Service {
-        (**self.cluster.store.service(WEB).expect("it is there")).clone()
+        (**self.cluster.store.service(WEB).expect("the service exists")).clone()
     }
 
     fn look(&mut self) {
@@ -70,7 +70,7 @@ impl Script {
         self.look();
     }
 
-    /// The service is to be another.
+    /// Updates the service's spec.
     fn change(&mut self, spec: ServiceSpec) {
         let old = self.service();
         self.cluster.commit(|store, context, changes| {
@@ -79,7 +79,7 @@ impl Script {
         self.look();
     }
 
-    /// The service is to run another image.
+    /// Updates the service's image.
     fn deploy(&mut self, image: &str) {
         let old = self.service();
         let mut spec = (*old.spec).clone();
@@ -89,7 +89,7 @@ impl Script {
         self.change(spec);
     }
 
-    /// Agents do what they are told, until there is nothing more to do now.
+    /// Runs the orchestrator and agents until they are idle, without advancing time.
     fn up(&mut self) {
         for _ in 0..30 {
             self.look();
@@ -101,8 +101,7 @@ impl Script {
         self.look();
     }
 
-    /// The newest task of the slot comes to an end, and so does each one after it, as far as agents
-    /// take them there now.
+    /// Terminates the slot's newest task with `state` and an error, then reconciles.
     fn fail(&mut self, slot: &str, state: TaskState) {
         place(&mut self.cluster);
         let id = newest(&self.cluster, slot);
@@ -141,7 +140,7 @@ impl Script {
 }
 
 #[test]
-fn nobody_goes_back_to_a_port_that_is_another_services_by_now() {
+fn rollback_is_blocked_by_port_conflict() {
     let action = UpdateFailureAction::Rollback.into();
     let mut script = Script::new(1, UpdateConfig { failure_action: action, ..config() });
     let mut spec = (*script.service().spec).clone();
@@ -162,11 +161,11 @@ fn nobody_goes_back_to_a_port_that_is_another_services_by_now() {
     script.wait(1);
     let update = script.service().update;
     assert_eq!(update.state(), UpdateState::Paused, "{update:?}");
-    assert!(update.message.contains("port 8080 is other's by now"), "{update:?}");
+    assert!(update.message.contains("port 8080 is now used by service other"), "{update:?}");
 }
 
 #[test]
-fn nobody_goes_back_to_a_containers_name_that_is_another_services_by_now() {
+fn rollback_is_blocked_by_container_name_conflict() {
     let action = UpdateFailureAction::Rollback.into();
     let mut script = Script::new(1, UpdateConfig { failure_action: action, ..config() });
     let named = |mut spec: ServiceSpec, name: &str, image: &str| {
@@ -188,11 +187,11 @@ fn nobody_goes_back_to_a_containers_name_that_is_another_services_by_now() {
     script.wait(1);
     let update = script.service().update;
     assert_eq!(update.state(), UpdateState::Paused, "{update:?}");
-    assert!(update.message.contains("the container name db is other's by now"), "{update:?}");
+    assert!(update.message.contains("container name db is now used by service other"), "{update:?}");
 }
 
 #[test]
-fn what_has_never_worked_is_nothing_to_go_back_to() {
+fn rollback_skips_revisions_that_never_worked() {
     let mut script = Script::new(1, config());
     for image in ["app:2", "app:3"] {
         script.deploy(image);
@@ -216,14 +215,14 @@ fn what_has_never_worked_is_nothing_to_go_back_to() {
 }
 
 #[test]
-fn what_has_worked_is_gone_back_to_although_it_fails_by_now() {
+fn rolls_back_to_revision_that_worked_but_now_fails() {
     let action = UpdateFailureAction::Rollback.into();
     let mut script = Script::new(1, UpdateConfig { failure_action: action, ..config() });
     script.deploy("app:2");
     script.up();
     script.wait(60);
     assert_eq!(script.service().update.state(), UpdateState::Completed);
-    // What it needs is away, and so is what the next one needs.
+    // An external outage breaks both the current and the next spec.
     script.fail("web.1", TaskState::Failed);
     script.deploy("app:3");
     script.up();
@@ -234,10 +233,10 @@ fn what_has_worked_is_gone_back_to_although_it_fails_by_now() {
 }
 
 #[test]
-fn a_first_update_goes_back_also_to_what_had_begun_to_fail() {
+fn first_update_rolls_back_to_failing_initial_revision() {
     let action = UpdateFailureAction::Rollback.into();
     let mut script = Script::new(1, UpdateConfig { failure_action: action, ..config() });
-    // What it needs is away, and the next one needs it too.
+    // An external outage breaks both the current and the next spec.
     script.fail("web.1", TaskState::Failed);
     script.deploy("app:2");
     script.up();
@@ -246,7 +245,7 @@ fn a_first_update_goes_back_also_to_what_had_begun_to_fail() {
     let service = script.service();
     assert_eq!(service.update.state(), UpdateState::RollingBack, "{}", script.line());
     assert_eq!(service.task_spec().container.as_ref().unwrap().image, "app:1");
-    // It is there again.
+    // The outage ends.
     script.wait(5);
     script.up();
     script.wait(5);
@@ -254,7 +253,7 @@ fn a_first_update_goes_back_also_to_what_had_begun_to_fail() {
 }
 
 #[test]
-fn the_next_slot_has_its_turn_when_the_last_has_run_for_the_monitor_time() {
+fn next_slot_updates_after_monitor_period() {
     let mut script = Script::new(3, config());
     script.is("1:1 2:1 3:1, none");
     script.deploy("app:2");
@@ -276,7 +275,7 @@ fn the_next_slot_has_its_turn_when_the_last_has_run_for_the_monitor_time() {
 }
 
 #[test]
-fn so_many_slots_go_at_once_as_the_parallelism_says() {
+fn respects_parallelism() {
     let parallel = |parallelism| UpdateConfig { parallelism: Some(parallelism), ..config() };
     let mut script = Script::new(5, parallel(2));
     script.deploy("app:2");
@@ -293,7 +292,7 @@ fn so_many_slots_go_at_once_as_the_parallelism_says() {
 }
 
 #[test]
-fn a_delay_that_is_longer_than_the_monitor_time_is_kept() {
+fn respects_delay_longer_than_monitor_period() {
     let mut script = Script::new(2, UpdateConfig { delay: seconds(20), ..config() });
     script.deploy("app:2");
     script.up();
@@ -303,7 +302,7 @@ fn a_delay_that_is_longer_than_the_monitor_time_is_kept() {
     script.wait(1);
     script.up();
     script.is("1:2 2:2, updating");
-    // The last one is good after the monitor time.
+    // The last slot only waits for the monitor period.
     script.wait(5);
     script.is("1:2 2:2, completed");
 }
@@ -328,17 +327,17 @@ fn start_first_runs_the_new_task_before_the_old_one_stops() {
 }
 
 #[test]
-fn a_failure_pauses_the_update_and_what_is_of_the_old_spec_stays_so() {
+fn failure_pauses_update_and_keeps_old_spec() {
     let mut script = Script::new(3, config());
     script.deploy("app:2");
     script.fail("web.1", TaskState::Rejected);
     let paused = "paused (web.1: exit code 1)";
     script.is(&format!("1:1 1:2 new 2:1 3:1, {paused}"));
-    // One of the old spec that ends is replaced by its like.
+    // A failed old-spec task is replaced using the old spec.
     script.fail("web.2", TaskState::Failed);
     script.is(&format!("1:1 1:2 assigned 2:1 new 3:1, {paused}"));
     script.up();
-    // What was tried again runs after all.
+    // The retried task eventually runs.
     script.is(&format!("1:2 2:1 3:1, {paused}"));
     let resumed = {
         let old = script.service();
@@ -351,7 +350,7 @@ fn a_failure_pauses_the_update_and_what_is_of_the_old_spec_stays_so() {
 }
 
 impl Script {
-    /// The only task of that spec that is not over ends by itself.
+    /// Terminates the only non-terminal task of `spec_version`.
     fn end(&mut self, spec_version: u64, state: TaskState) {
         place(&mut self.cluster);
         let tasks = self.cluster.store.tasks().filter(|task| !task.state().is_terminal());
@@ -362,7 +361,7 @@ impl Script {
         self.look();
     }
 
-    /// Agents bring up what is of that spec, and nothing else.
+    /// Advances only the tasks of `spec_version` to their desired state.
     fn up_alone(&mut self, spec_version: u64) {
         place(&mut self.cluster);
         let tasks: Vec<Arc<Task>> = self.cluster.store.tasks().cloned().collect();
@@ -376,23 +375,23 @@ impl Script {
 }
 
 #[test]
-fn what_ran_is_replaced_by_its_like_until_the_new_spec_has_run_well() {
+fn old_spec_is_restarted_until_new_spec_succeeds() {
     use UpdateFailureAction::{Continue, Pause};
     use UpdateOrder::{StartFirst, StopFirst};
     for (action, order) in [(Pause, StopFirst), (Continue, StopFirst), (Pause, StartFirst)] {
         let (failure_action, order) = (action.into(), order.into());
         let mut script = Script::new(1, UpdateConfig { failure_action, order, ..config() });
-        // No node finds its image.
+        // The new image cannot be pulled.
         script.deploy("ap:2");
         for _ in 0..3 {
             script.end(2, TaskState::Rejected);
             script.end(1, TaskState::Failed);
             script.up_alone(1);
             let line = script.line();
-            assert!(line.starts_with("1:1 1:2"), "it runs, beside what is tried again: {line}");
+            assert!(line.starts_with("1:1 1:2"), "the old spec should run while the new spec is retried: {line}");
             script.wait(20);
         }
-        // They find it after all.
+        // The image becomes available.
         script.up();
         script.wait(5);
         let line = script.line();
@@ -401,7 +400,7 @@ fn what_ran_is_replaced_by_its_like_until_the_new_spec_has_run_well() {
 }
 
 #[test]
-fn what_ran_is_replaced_by_its_like_after_several_specs_that_never_did() {
+fn old_spec_is_restarted_after_several_failed_specs() {
     let mut script = Script::new(1, config());
     for (image, spec_version) in [("ap:2", 2), ("ap:3", 3)] {
         script.deploy(image);
@@ -419,7 +418,7 @@ fn what_ran_is_replaced_by_its_like_after_several_specs_that_never_did() {
 }
 
 #[test]
-fn what_ran_leaves_a_drained_node_although_the_new_spec_gets_nowhere() {
+fn old_task_leaves_drained_node_during_stalled_update() {
     let mut script = Script::new(1, config());
     let old = newest(&script.cluster, "web.1");
     script.deploy("ap:2");
@@ -436,7 +435,7 @@ fn what_ran_leaves_a_drained_node_although_the_new_spec_gets_nowhere() {
 }
 
 #[test]
-fn the_new_spec_goes_on_with_the_files_of_what_ran_last() {
+fn new_spec_inherits_storage_of_latest_task() {
     let mut script = Script::new(1, config());
     script.deploy("app:2");
     script.end(1, TaskState::Failed);
@@ -453,7 +452,7 @@ fn the_new_spec_goes_on_with_the_files_of_what_ran_last() {
 }
 
 #[test]
-fn who_starts_first_is_told_to_leave_the_files_of_what_runs() {
+fn start_first_marks_running_predecessor() {
     let order = UpdateOrder::StartFirst.into();
     let mut script = Script::new(1, UpdateConfig { order, ..config() });
     let old = newest(&script.cluster, "web.1");
@@ -466,7 +465,7 @@ fn who_starts_first_is_told_to_leave_the_files_of_what_runs() {
 }
 
 #[test]
-fn a_failure_rolls_back_and_tasks_that_are_still_of_the_old_spec_stay() {
+fn failure_rolls_back_and_keeps_old_tasks() {
     let failure_action = UpdateFailureAction::Rollback.into();
     let mut script = Script::new(3, UpdateConfig { failure_action, ..config() });
     script.deploy("app:2");
@@ -486,14 +485,14 @@ fn a_failure_rolls_back_and_tasks_that_are_still_of_the_old_spec_stay() {
     let origins = revisions.map(|one| (one.id.number, one.origin.as_str()));
     let origins: Vec<_> = origins.collect();
     assert_eq!(origins, [(1, "created"), (2, "updated"), (3, "rolled back to revision 1")]);
-    // The next spec is none that there was.
+    // Spec versions are not reused.
     script.deploy("app:3");
     script.up();
     script.is("1:3 2:1 3:1, updating");
 }
 
 #[test]
-fn failures_up_to_the_ratio_are_borne() {
+fn tolerates_failures_up_to_ratio() {
     let ratio = UpdateConfig { max_failure_ratio: 0.25, ..config() };
     let mut script = Script::new(4, ratio);
     script.deploy("app:2");
@@ -505,13 +504,13 @@ fn failures_up_to_the_ratio_are_borne() {
 }
 
 #[test]
-fn failures_stop_nothing_where_they_shall_not() {
+fn continue_action_ignores_failures() {
     let failure_action = UpdateFailureAction::Continue.into();
     let mut script = Script::new(2, UpdateConfig { failure_action, ..config() });
     script.deploy("app:2");
     script.up();
     script.fail("web.1", TaskState::Failed);
-    // The slot has its turn until its second try has run well.
+    // The slot counts as updating until its second attempt passes the monitor period.
     script.is("1:2 new 2:1, updating");
     script.up();
     script.wait(4);
@@ -525,7 +524,7 @@ fn failures_stop_nothing_where_they_shall_not() {
 }
 
 #[test]
-fn a_slot_that_keeps_failing_is_passed_over_at_the_deadline() {
+fn failing_slot_is_skipped_at_deadline() {
     let mut config = UpdateConfig { progress_deadline: seconds(30), ..config() };
     config.set_failure_action(UpdateFailureAction::Continue);
     let mut script = Script::new(2, config);
@@ -541,7 +540,7 @@ fn a_slot_that_keeps_failing_is_passed_over_at_the_deadline() {
 }
 
 #[test]
-fn what_failed_before_it_cost_a_task_waits_for_its_turn_to_try_again() {
+fn rejected_slot_waits_for_budget_before_takeover() {
     let failure_action = UpdateFailureAction::Continue.into();
     let mut script = Script::new(3, UpdateConfig { failure_action, ..config() });
     script.deploy("app:2");
@@ -559,7 +558,7 @@ fn what_failed_before_it_cost_a_task_waits_for_its_turn_to_try_again() {
 }
 
 #[test]
-fn an_update_that_gets_nowhere_ends_at_its_deadline_with_what_the_task_says() {
+fn stalled_update_pauses_at_deadline_with_task_status() {
     let mut script = Script::new(2, UpdateConfig { progress_deadline: seconds(30), ..config() });
     script.deploy("app:2");
     place(&mut script.cluster);
@@ -576,13 +575,13 @@ fn an_update_that_gets_nowhere_ends_at_its_deadline_with_what_the_task_says() {
     script.is("1:2 starting 2:1, updating");
     script.wait(1);
     script.is(
-        "1:2 starting 2:1, paused (web.1: health check: exit code 1: no: it did not come to run \
-         within 30 s)",
+        "1:2 starting 2:1, paused (web.1: health check: exit code 1: no: did not reach the \
+         running state within 30 s)",
     );
 }
 
 #[test]
-fn a_service_that_never_comes_up_is_told_of_at_the_deadline() {
+fn new_service_that_never_starts_is_reported_at_deadline() {
     let mut cluster = Cluster::default();
     let mut spec = service_spec("web", 1);
     spec.update = Some(UpdateConfig { progress_deadline: seconds(30), ..config() });
@@ -591,13 +590,13 @@ fn a_service_that_never_comes_up_is_told_of_at_the_deadline() {
     script.look();
     script.is("1:1 new, none");
     script.wait(30);
-    script.is("1:1 new, paused (web.1: created: it did not come to run within 30 s)");
+    script.is("1:1 new, paused (web.1: created: did not reach the running state within 30 s)");
     script.up();
     script.is("1:1, completed");
 }
 
 #[test]
-fn a_new_leader_only_takes_longer() {
+fn leader_change_restarts_monitor_period() {
     let mut script = Script::new(2, config());
     script.deploy("app:2");
     script.up();
@@ -613,7 +612,7 @@ fn a_new_leader_only_takes_longer() {
 }
 
 #[test]
-fn a_node_that_is_lost_is_no_failure_of_the_update() {
+fn lost_node_does_not_fail_update() {
     let mut script = Script::new(2, config());
     script.deploy("app:2");
     script.up();
@@ -625,7 +624,7 @@ fn a_node_that_is_lost_is_no_failure_of_the_update() {
 }
 
 #[test]
-fn a_label_that_changes_meanwhile_is_not_what_an_update_goes_back_to() {
+fn rollback_skips_label_only_revision() {
     let failure_action = UpdateFailureAction::Rollback.into();
     let mut script = Script::new(2, UpdateConfig { failure_action, ..config() });
     script.deploy("app:2");
@@ -640,7 +639,7 @@ fn a_label_that_changes_meanwhile_is_not_what_an_update_goes_back_to() {
 }
 
 #[test]
-fn a_task_that_is_made_late_has_its_own_time_to_come_to_run() {
+fn late_task_gets_own_progress_deadline() {
     let deadline = UpdateConfig { progress_deadline: seconds(30), ..config() };
     let mut script = Script::new(2, deadline);
     script.fail("web.1", TaskState::Complete);
@@ -648,7 +647,7 @@ fn a_task_that_is_made_late_has_its_own_time_to_come_to_run() {
     script.wait(29);
     script.is("1:1 new 2:1, none");
 
-    // One after the other that ends soon has none.
+    // A series of short-lived tasks does not extend the deadline.
     let mut script = Script::new(1, deadline);
     script.deploy("app:2");
     for _ in 0..5 {
@@ -660,7 +659,7 @@ fn a_task_that_is_made_late_has_its_own_time_to_come_to_run() {
 }
 
 #[test]
-fn a_slot_that_gets_no_other_task_has_failed_also_after_the_update_goes_on() {
+fn exhausted_slot_pauses_resumed_update() {
     let mut script = Script::new(2, config());
     let old = script.service();
     let mut spec = (*old.spec).clone();
@@ -691,10 +690,10 @@ fn ten_revisions_are_kept() {
     assert_eq!(numbers, (5..=14).collect::<Vec<u64>>());
 }
 
-/// Agents take their tasks on by single steps, in any order, at any time: there is never one task
-/// less than the order and the parallelism allow, and the end is always reached.
+/// With agents advancing tasks in random order, availability never drops below what the order and
+/// parallelism allow, and the update always completes.
 #[test]
-fn an_update_never_costs_more_tasks_than_it_may() {
+fn update_respects_availability_budget() {
     for seed in 0..120 {
         let mut random = Lcg(seed);
         let replicas = 1 + random.below(6);
@@ -716,7 +715,7 @@ fn an_update_never_costs_more_tasks_than_it_may() {
         let mut steps = 0;
         while script.service().update.state() != UpdateState::Completed {
             steps += 1;
-            assert!(steps < 2000, "seed {seed}: it does not end: {}", script.line());
+            assert!(steps < 2000, "seed {seed}: the update did not finish: {}", script.line());
             place(&mut script.cluster);
             let tasks: Vec<Arc<Task>> = script.cluster.store.tasks().cloned().collect();
             for task in

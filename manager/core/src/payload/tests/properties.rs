@@ -1,4 +1,4 @@
-//! Which versions are kept while services, tasks and updates come and go.
+//! Property tests for payload garbage collection under random service, task and update changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ fn ids(references: &[PayloadReference]) -> impl Iterator<Item = PayloadId> {
     references.iter().map(|reference| reference.payload_id.parse().unwrap())
 }
 
-/// What services, their revisions and tasks that go on refer to.
+/// Returns the payloads referenced by services, revisions and non-terminal tasks.
 fn in_use(store: &Store) -> BTreeSet<PayloadId> {
     let mut used = BTreeSet::new();
     for service in store.services() {
@@ -38,24 +38,24 @@ fn assert_collected(cluster: &mut Cluster, newest: &BTreeMap<&str, u64>) {
     let ((), changes) = cluster.propose(|store, _, changes| collect(store, changes));
     cluster.apply(changes);
     let ((), again) = cluster.propose(|store, _, changes| collect(store, changes));
-    assert!(again.is_empty(), "once is enough: {again:?}");
+    assert!(again.is_empty(), "collection is not idempotent: {again:?}");
     let store = &cluster.store;
     let used = in_use(store);
     for id in &used {
-        assert!(store.payload(*id).is_some(), "{id} is in use and gone");
+        assert!(store.payload(*id).is_some(), "{id} was deleted while in use");
     }
     for (name, number) in newest {
         let versions: Vec<_> = store.payload_versions(PayloadKind::Secret, name).collect();
-        let (last, older) = versions.split_last().expect("the newest stays");
+        let (last, older) = versions.split_last().expect("the latest version is kept");
         assert_eq!(last.number, *number, "{name}");
         for version in older {
-            assert!(used.contains(&version.id), "{name} {} is of no use", version.number);
+            assert!(used.contains(&version.id), "{name} {} is unused but was kept", version.number);
         }
     }
 }
 
 #[test]
-fn nothing_in_use_is_collected_and_nothing_else_stays() {
+fn collects_exactly_the_unused_versions() {
     for_any(100, any::<u64>(), |seed| {
         let mut random = Lcg(seed);
         let mut cluster = Cluster::default();
@@ -94,7 +94,7 @@ fn nothing_in_use_is_collected_and_nothing_else_stays() {
                     cluster.put(placed(new, 1, TaskState::Running));
                 }
                 (4, Some(service)) => {
-                    // As it is when its tasks are all new.
+                    // Simulate the update finishing.
                     let state = match service.update.state() {
                         UpdateState::RollingBack => UpdateState::RolledBack,
                         _ => UpdateState::Completed,

@@ -1,7 +1,8 @@
-//! Rules that no node can ever meet, whatever joins or changes: one alone, or several together.
+//! Detects constraints that no node could ever satisfy, individually or in combination.
 //!
-//! What a subject could be is tried: the values that the rules name, one that none of them names, and
-//! where a number or an address is compared, one of each part that the rules cut the whole into.
+//! Each attribute is tested with representative values: every value that the constraints name, one
+//! value that they do not, and samples from each numeric interval or address range that they
+//! define.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -10,11 +11,11 @@ use shoal_proto::v1::NodeRole;
 
 use super::{Constraint, ConstraintError, Rule, Subject, Value};
 
-/// A value that nobody names.
+/// A value that no constraint names.
 const OTHER: &str = "\0";
 
-/// Why no node can ever meet all of the constraints, in words; none when one could. What is no
-/// constraint is passed over.
+/// Explains why no node can satisfy all `constraints`, or returns `None` if they are satisfiable.
+/// Unparsable constraints are ignored.
 #[must_use]
 pub fn contradiction(constraints: &[String]) -> Option<String> {
     let mut by_subject: BTreeMap<Subject, Vec<(Constraint, &str)>> = BTreeMap::new();
@@ -28,15 +29,15 @@ pub fn contradiction(constraints: &[String]) -> Option<String> {
     by_subject.values().find_map(|rules| of_one_subject(rules))
 }
 
-/// With as few of the rules as contradict each other.
+/// Finds a contradiction among constraints on one attribute, naming as few constraints as possible.
 fn of_one_subject(rules: &[(Constraint, &str)]) -> Option<String> {
     if let Some((rule, text)) = rules.iter().find(|(rule, _)| !is_possible(&[rule])) {
-        return Some(format!("no node ever meets {text}{}", why(rule)));
+        return Some(format!("no node can satisfy {text}{}", why(rule)));
     }
     for (index, (second, after)) in rules.iter().enumerate() {
         let mut earlier = rules[..index].iter();
         if let Some((_, before)) = earlier.find(|(first, _)| !is_possible(&[first, second])) {
-            return Some(format!("no node ever meets both {before} and {after}"));
+            return Some(format!("no node can satisfy both {before} and {after}"));
         }
     }
     let all: Vec<&Constraint> = rules.iter().map(|(rule, _)| rule).collect();
@@ -44,7 +45,7 @@ fn of_one_subject(rules: &[(Constraint, &str)]) -> Option<String> {
         return None;
     }
     let texts: Vec<&str> = rules.iter().map(|(_, text)| *text).collect();
-    Some(format!("no node ever meets all of {}", texts.join(", ")))
+    Some(format!("no node can satisfy all of {}", texts.join(", ")))
 }
 
 fn no_role(rule: &Constraint, text: &str) -> Option<String> {
@@ -63,12 +64,12 @@ fn no_role(rule: &Constraint, text: &str) -> Option<String> {
 fn why(rule: &Constraint) -> &'static str {
     match &rule.rule {
         Rule::OneOf { values, wanted: true } if values.is_empty() => ": the list is empty",
-        Rule::Exists { wanted: false } => ": each has one",
+        Rule::Exists { wanted: false } => ": every node has this attribute",
         _ => "",
     }
 }
 
-/// Whether there is anything that all rules, of the same subject, hold for.
+/// Returns whether any value satisfies all `rules`, which must have the same subject.
 fn is_possible(rules: &[&Constraint]) -> bool {
     let Some(first) = rules.first() else { return true };
     let holds = |own: Option<&str>| rules.iter().all(|rule| rule.holds(own));
@@ -103,7 +104,7 @@ fn texts(rules: &[&Constraint]) -> Vec<String> {
             Rule::Exists { .. } => {}
         }
     }
-    // So many that the others can't rule all of them out.
+    // Generate more numbers than the other rules can exclude.
     let count = texts.len() + 1;
     let numbers = (1..=count).filter_map(|nth| {
         let nth = nth as f64;
@@ -118,7 +119,7 @@ fn texts(rules: &[&Constraint]) -> Vec<String> {
     texts
 }
 
-/// The first address of each part.
+/// Returns the first address of each range that the rules delimit.
 fn addresses(rules: &[&Constraint]) -> Vec<String> {
     let mut firsts = vec![IpAddr::from(Ipv4Addr::UNSPECIFIED), IpAddr::from(Ipv6Addr::UNSPECIFIED)];
     for rule in rules {
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_node_can_ever_meet_is_found() {
+    fn detects_contradictory_pairs() {
         for constraints in [
             &["node.labels.x exists", "node.labels.x not exists"][..],
             &["node.labels.x==a", "node.labels.x !exists"],
@@ -174,28 +175,28 @@ mod tests {
             &["node.ip in (10.0.0.0/24, fd00::/64)", "node.ip==fd01::1"],
         ] {
             let words =
-                format!("no node ever meets both {} and {}", constraints[0], constraints[1]);
+                format!("no node can satisfy both {} and {}", constraints[0], constraints[1]);
             assert_eq!(check(constraints), Some(words));
         }
     }
 
     #[test]
-    fn one_alone_and_three_together() {
+    fn detects_single_and_three_way_contradictions() {
         for (constraints, words) in [
             (
                 &["node.labels.x in ()"][..],
-                "no node ever meets node.labels.x in (): the list is empty",
+                "no node can satisfy node.labels.x in (): the list is empty",
             ),
-            (&["node.id not exists"][..], "no node ever meets node.id not exists: each has one"),
-            (&["node.role > 1"][..], "no node ever meets node.role > 1"),
-            (&["node.ip < 1"][..], "no node ever meets node.ip < 1"),
+            (&["node.id not exists"][..], "no node can satisfy node.id not exists: every node has this attribute"),
+            (&["node.role > 1"][..], "no node can satisfy node.role > 1"),
+            (&["node.ip < 1"][..], "no node can satisfy node.ip < 1"),
             (
                 &["node.ip!=0.0.0.0/0", "node.ip!=::/0"][..],
-                "no node ever meets both node.ip!=0.0.0.0/0 and node.ip!=::/0",
+                "no node can satisfy both node.ip!=0.0.0.0/0 and node.ip!=::/0",
             ),
             (
                 &["node.labels.x in (a, b)", "node.labels.x!=a", "node.labels.x!=b"][..],
-                "no node ever meets all of node.labels.x in (a, b), node.labels.x!=a, \
+                "no node can satisfy all of node.labels.x in (a, b), node.labels.x!=a, \
                  node.labels.x!=b",
             ),
             (
@@ -212,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_some_node_could_meet_is_none() {
+    fn accepts_satisfiable_constraints() {
         for constraints in [
             &["node.role!=manager"][..],
             &["node.labels.x not exists", "node.labels.x!=a", "node.labels.x not in (b)"],

@@ -1,4 +1,4 @@
-//! Who gets which of a node's generic resources, and who waits.
+//! Tests for scheduling with generic resources.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ fn host(number: u128, resources: Vec<GenericResource>) -> Node {
     host
 }
 
-/// A task of the slot that waits for a node with so many of each kind.
+/// Creates a pending task with the given generic reservations.
 fn waiting(number: u128, slot: u64, reserved: &[(&str, u64)]) -> Task {
     let mut waiting = pending(task(number, &service(1, "web", 1), slot));
     let spec = Arc::make_mut(&mut waiting.spec);
@@ -32,7 +32,7 @@ fn waiting(number: u128, slot: u64, reserved: &[(&str, u64)]) -> Task {
 }
 
 #[test]
-fn the_reason_counts_the_nodes_that_lack_a_kind() {
+fn error_counts_nodes_per_missing_resource() {
     let mut cluster = Cluster::default();
     cluster.put(node(1));
     cluster.put(host(2, vec![resource("gpu", 1, &[]), resource("ssd", 1, &[])]));
@@ -52,7 +52,7 @@ fn the_reason_counts_the_nodes_that_lack_a_kind() {
 }
 
 #[test]
-fn a_task_holds_the_lowest_names_that_are_free_until_it_is_over() {
+fn task_holds_lowest_free_names_until_terminated() {
     let mut cluster = Cluster::default();
     cluster.put(host(1, vec![resource("gpu", 0, &["gpu-b", "gpu-c", "gpu-a"])]));
     for (number, count) in [(1, 1), (2, 2), (3, 1)] {
@@ -71,7 +71,7 @@ fn a_task_holds_the_lowest_names_that_are_free_until_it_is_over() {
 }
 
 #[test]
-fn a_slot_hands_its_part_over_to_its_next_task_alone() {
+fn resources_are_handed_over_only_within_slot() {
     for total in [resource("gpu", 1, &[]), resource("gpu", 0, &["gpu-a"])] {
         let mut cluster = Cluster::default();
         cluster.put(host(1, vec![total.clone()]));
@@ -97,7 +97,7 @@ fn a_slot_hands_its_part_over_to_its_next_task_alone() {
 }
 
 #[test]
-fn nothing_is_held_twice_and_no_task_waits_for_what_is_free() {
+fn resources_are_neither_overcommitted_nor_left_idle() {
     for seed in 0..30 {
         let mut random = Lcg(seed);
         let mut cluster = Cluster::default();

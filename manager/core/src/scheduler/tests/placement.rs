@@ -1,4 +1,5 @@
-//! Spread, packing, affinities, bounds, volumes, platforms, and nodes where tasks keep failing.
+//! Tests for spreading, packing, affinities, replica limits, volumes, platforms and repeated
+//! failures.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use super::{label, places, reserve, schedule};
 use crate::store::{Service, Task};
 use crate::testing::{Cluster, GIB, Lcg, node, pending, placed, service, spec_of, task};
 
-/// Nodes 1 to `zones.len()`, each in its zone.
+/// Creates nodes 1 to `zones.len()` with the given zone labels.
 fn zoned(zones: &[&str]) -> Cluster {
     let mut cluster = Cluster::default();
     for (index, zone) in zones.iter().enumerate() {
@@ -31,7 +32,7 @@ fn placement(placement: Placement) -> impl Fn(&mut Task) {
     move |task| Arc::make_mut(&mut task.spec).placement = Some(placement.clone())
 }
 
-/// So many tasks of the service that wait, with ids from 1.
+/// Creates `count` pending tasks with IDs from 1 and schedules them.
 fn wait(cluster: &mut Cluster, web: &Service, count: u128, set: impl Fn(&mut Task)) {
     for number in 1..=count {
         let mut waiting = pending(task(number, web, number as u64));
@@ -47,7 +48,7 @@ fn sorted(mut places: Vec<u128>) -> Vec<u128> {
 }
 
 #[test]
-fn the_first_level_is_even_before_the_second() {
+fn balances_zones_before_nodes() {
     let mut cluster = zoned(&["eu", "eu", "eu", "us"]);
     let web = service(1, "web", 8);
     let spread = vec!["node.labels.zone".to_owned()];
@@ -56,7 +57,7 @@ fn the_first_level_is_even_before_the_second() {
 }
 
 #[test]
-fn a_node_without_the_label_is_one_of_a_group_of_its_own() {
+fn unlabeled_nodes_form_own_group() {
     let mut cluster = zoned(&["eu", "eu", "", ""]);
     let web = service(1, "web", 4);
     let spread = vec!["node.labels.zone".to_owned()];
@@ -80,7 +81,7 @@ fn packed_tasks_fill_one_node_before_the_next() {
 }
 
 #[test]
-fn no_node_has_more_of_a_service_than_its_bound() {
+fn respects_max_replicas_per_node() {
     let mut cluster = zoned(&["", ""]);
     let web = service(1, "web", 5);
     let bound = Placement { max_replicas_per_node: 2, ..Placement::default() };
@@ -96,7 +97,7 @@ fn near(service: &str, topology: &str, anti: bool, preferred: bool) -> Placement
     Placement { affinities, ..Placement::default() }
 }
 
-/// Service db with a task on node 2.
+/// Creates a cluster with a task of service db on node 2.
 fn with_db(zones: &[&str]) -> Cluster {
     let mut cluster = zoned(zones);
     let db = service(2, "db", 1);
@@ -106,7 +107,7 @@ fn with_db(zones: &[&str]) -> Cluster {
 }
 
 #[test]
-fn tasks_go_where_those_of_another_service_are_or_are_not() {
+fn applies_affinity_and_anti_affinity() {
     let zones = ["eu", "eu", "us", "us"];
     for (name, topology, anti, preferred, expected) in [
         ("db", "", false, false, vec![2, 2, 2]),
@@ -144,7 +145,7 @@ fn tasks_of_one_service_stay_together_or_apart() {
 }
 
 #[test]
-fn one_that_takes_over_may_be_where_the_one_before_it_is() {
+fn replacement_ignores_anti_affinity_to_predecessor() {
     for topology in ["", "node.labels.zone"] {
         let mut cluster = zoned(&["eu", "us"]);
         let web = service(1, "web", 2);
@@ -165,7 +166,7 @@ fn one_that_takes_over_may_be_where_the_one_before_it_is() {
 }
 
 #[test]
-fn an_affinity_that_is_not_met_is_told() {
+fn reports_unmet_affinity() {
     let mut cluster = with_db(&["eu", "us"]);
     let web = service(1, "web", 1);
     wait(&mut cluster, &web, 1, placement(near("cache", "node.labels.zone", false, false)));
@@ -189,7 +190,7 @@ fn mount(task: &mut Task, name: &str, movable: bool) {
 }
 
 #[test]
-fn a_volume_is_used_where_it_is() {
+fn task_follows_its_volume() {
     for (state, movable, expected, reason) in [
         (NodeState::Ready, false, 3, ""),
         (NodeState::Ready, true, 1, ""),
@@ -214,7 +215,7 @@ fn a_volume_is_used_where_it_is() {
 }
 
 #[test]
-fn a_service_waits_for_its_own_volume_and_takes_no_other_of_that_name() {
+fn ignores_unrelated_volume_with_same_name() {
     let mut cluster = zoned(&["", ""]);
     for (number, state) in [(2, NodeState::Ready), (3, NodeState::Down)] {
         let mut host = node(number);
@@ -237,7 +238,7 @@ fn a_service_waits_for_its_own_volume_and_takes_no_other_of_that_name() {
 }
 
 #[test]
-fn each_task_has_its_own_volume_where_it_was() {
+fn tasks_follow_templated_volumes() {
     let mut cluster = zoned(&["", "", ""]);
     for (number, slot) in [(1, 3), (2, 1), (3, 2)] {
         let mut host = node(number);
@@ -247,11 +248,11 @@ fn each_task_has_its_own_volume_where_it_was() {
     let web = service(1, "web", 4);
     wait(&mut cluster, &web, 4, |task| mount(task, "data-{{.Task.Slot}}", false));
     assert_eq!(places(&cluster, &web)[..3], [2, 3, 1]);
-    assert_ne!(places(&cluster, &web)[3], 0, "nobody has that of the fourth");
+    assert_ne!(places(&cluster, &web)[3], 0, "the fourth volume does not exist yet");
 }
 
 #[test]
-fn a_volume_that_nobody_has_is_made_anywhere() {
+fn new_volume_does_not_constrain_placement() {
     let mut cluster = zoned(&["", ""]);
     let web = service(1, "web", 2);
     wait(&mut cluster, &web, 2, |task| mount(task, "data", false));
@@ -259,7 +260,7 @@ fn a_volume_that_nobody_has_is_made_anywhere() {
 }
 
 #[test]
-fn an_image_goes_where_its_platform_is() {
+fn filters_nodes_by_platform() {
     let of = |text: &str| -> Platform {
         text.parse::<shoal_proto::spec::platform::Platform>().unwrap().into()
     };
@@ -284,7 +285,7 @@ fn an_image_goes_where_its_platform_is() {
 }
 
 #[test]
-fn a_node_where_a_service_keeps_failing_is_left_alone_for_a_while() {
+fn node_with_repeated_failures_is_temporarily_avoided() {
     let mut cluster = zoned(&["", ""]);
     let web = service(1, "web", 1);
     for number in 11..=13 {
@@ -292,7 +293,7 @@ fn a_node_where_a_service_keeps_failing_is_left_alone_for_a_while() {
         failed.status.since = Some(timestamp(cluster.now));
         cluster.put(failed);
     }
-    // Node 2 has more to do, and is better all the same.
+    // Node 2 is busier but still preferred.
     let other = service(2, "other", 1);
     cluster.put(placed(task(20, &other, 1), 2, TaskState::Running));
     wait(&mut cluster, &web, 1, |_| ());
@@ -303,9 +304,9 @@ fn a_node_where_a_service_keeps_failing_is_left_alone_for_a_while() {
     assert_eq!(cluster.task(2).node, Some(node(1).id));
 }
 
-/// Whatever comes and goes, what the scheduler has followed is what it would find out anew.
+/// Incrementally updated loads always equal loads rebuilt from the store.
 #[test]
-fn what_is_followed_is_what_is_there() {
+fn incremental_loads_match_rebuilt_loads() {
     for seed in 0..40 {
         let mut random = Lcg(seed);
         let mut cluster = zoned(&["eu", "us", "us"]);
@@ -351,7 +352,7 @@ fn what_is_followed_is_what_is_there() {
     }
 }
 
-/// A service of one stack that shares a network so.
+/// Creates a service in stack 1 with network mode `shares`.
 fn of_stack(number: u128, name: &str, shares: &str) -> Service {
     let mut service = service(number, name, 1);
     service.stack = Some(StackId::from_bits(1));
@@ -360,9 +361,9 @@ fn of_stack(number: u128, name: &str, shares: &str) -> Service {
     service
 }
 
-/// Else those could run nowhere.
+/// Otherwise the co-located services would be unschedulable.
 #[test]
-fn a_task_goes_where_those_that_share_its_namespaces_can_go_too() {
+fn prefers_node_eligible_for_colocated_services() {
     let mut cluster = zoned(&["eu", "us", "eu", "eu"]);
     let mut third = node(3);
     label(&mut third, "zone", "eu");
@@ -385,7 +386,7 @@ fn a_task_goes_where_those_that_share_its_namespaces_can_go_too() {
 }
 
 #[test]
-fn a_task_goes_where_there_is_room_for_those_that_share_with_it() {
+fn prefers_node_with_capacity_for_colocated_services() {
     let mut cluster = zoned(&["", ""]);
     let mut small = node(1);
     small.description.resources.get_or_insert_default().memory_bytes = 2 * GIB;

@@ -1,4 +1,4 @@
-//! Who makes room for whom.
+//! Tests for priority preemption.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ fn important(mut task: Task, priority: i32, memory: i64) -> Task {
     task
 }
 
-/// Two nodes of 4 GiB; running tasks by id: node, priority, GiB.
+/// Creates two 4 GiB nodes with running tasks given as (ID, node, priority, GiB).
 fn full(running: &[(u128, u128, i32, i64)]) -> Cluster {
     let mut cluster = Cluster::default();
     (1..=2).for_each(|number| drop(cluster.put(node(number))));
@@ -33,7 +33,7 @@ fn stopped(cluster: &Cluster) -> Vec<u128> {
 }
 
 #[test]
-fn the_fewest_and_least_important_end_and_the_task_waits_for_them() {
+fn preempts_fewest_lowest_priority_tasks() {
     let mut cluster = full(&[(11, 1, 0, 2), (12, 1, 0, 2), (13, 2, 1, 4)]);
     let web = service(1, "web", 1);
     cluster.put(important(pending(task(1, &web, 1)), 5, 2));
@@ -42,9 +42,9 @@ fn the_fewest_and_least_important_end_and_the_task_waits_for_them() {
     let victim = cluster.store.tasks().find(|task| task.desired == TaskState::Shutdown).unwrap();
     assert_eq!(victim.stop_reason, "preempted by web.1 of priority 5");
     assert!(victim.preempted);
-    let words = "waits for room: tasks of a lower priority end on node-1";
+    let words = "waiting for lower-priority tasks to stop on node-1";
     assert_eq!(cluster.task(1).status.error, words);
-    // Nobody else has to go while that one ends.
+    // No further task is preempted while the victim is stopping.
     let before = stopped(&cluster);
     schedule(&mut cluster);
     assert_eq!(stopped(&cluster), before);
@@ -54,7 +54,7 @@ fn the_fewest_and_least_important_end_and_the_task_waits_for_them() {
 }
 
 #[test]
-fn a_new_version_has_what_the_one_before_it_hands_over() {
+fn replacement_counts_resources_of_predecessor() {
     // Web's first version and two others fill the node.
     let mut cluster = full(&[(11, 1, 0, 1), (12, 1, 0, 1), (13, 2, 9, 4)]);
     let web = service(1, "web", 1);
@@ -63,15 +63,16 @@ fn a_new_version_has_what_the_one_before_it_hands_over() {
     new.desired = TaskState::Ready;
     cluster.put(new);
     schedule(&mut cluster);
-    assert_eq!(stopped(&cluster), [12], "the newest makes room for the rest");
+    assert_eq!(stopped(&cluster), [12], "the newest task is preempted to cover the difference");
     cluster.report(TaskId::from_bits(12), TaskState::Shutdown);
     schedule(&mut cluster);
     assert_eq!(cluster.task(2).node, Some(node(1).id));
 }
 
 #[test]
-fn new_versions_of_several_are_counted_with_what_each_takes_over() {
-    // 4 GiB: two at 1 GiB go to 1.5 GiB each, which one of the others at 1 GiB makes room for.
+fn concurrent_replacements_count_their_predecessors() {
+    // On a 4 GiB node, two tasks grow from 1 GiB to 1.5 GiB each, so preempting one 1 GiB task is
+    // enough.
     let mut cluster = full(&[(11, 1, 0, 1), (12, 1, 0, 1), (13, 2, 9, 4)]);
     for number in [1, 2] {
         let web = service(3 + number, &format!("web{number}"), 1);
@@ -89,7 +90,7 @@ fn new_versions_of_several_are_counted_with_what_each_takes_over() {
 }
 
 #[test]
-fn nobody_ends_for_an_equal_or_where_it_would_not_help() {
+fn no_preemption_without_higher_priority_or_benefit() {
     for (priority, memory) in [(0, 2), (-1, 2), (9, 5)] {
         let mut cluster = full(&[(11, 1, 0, 4), (12, 2, 0, 4)]);
         let web = service(1, "web", 1);
@@ -101,7 +102,7 @@ fn nobody_ends_for_an_equal_or_where_it_would_not_help() {
 }
 
 #[test]
-fn room_that_is_made_is_promised_once() {
+fn freed_capacity_is_claimed_once() {
     let mut cluster = full(&[(11, 1, 0, 4), (12, 2, 0, 4)]);
     let web = service(1, "web", 2);
     for number in 1..=2 {
@@ -116,10 +117,9 @@ fn room_that_is_made_is_promised_once() {
     assert_eq!(hosts, [Some(node(1).id), Some(node(2).id)]);
 }
 
-/// However it goes on, the important ones run in the end when there is room for them without the
-/// others, and no one ends for one that is less important.
+/// High-priority tasks eventually run if they fit once lower-priority tasks are preempted.
 #[test]
-fn in_the_end_the_important_run() {
+fn high_priority_tasks_eventually_run() {
     for seed in 0..60 {
         let mut random = Lcg(seed);
         let mut cluster = full(&[]);
@@ -145,7 +145,7 @@ fn in_the_end_the_important_run() {
 }
 
 #[test]
-fn who_made_room_does_not_get_it_back_for_its_successor() {
+fn victim_replacement_cannot_reclaim_capacity() {
     let mut cluster = full(&[(11, 1, 0, 4), (12, 2, 5, 4)]);
     let web = service(1, "web", 1);
     cluster.put(important(pending(task(1, &web, 1)), 5, 4));
@@ -160,7 +160,7 @@ fn who_made_room_does_not_get_it_back_for_its_successor() {
 }
 
 #[test]
-fn room_that_becomes_free_bit_by_bit_is_kept_together() {
+fn gradually_freed_capacity_stays_reserved() {
     let mut cluster = full(&[(11, 1, 0, 2), (12, 1, 0, 2), (13, 2, 9, 4)]);
     let (web, low) = (service(1, "web", 1), service(2, "low", 9));
     cluster.put(important(pending(task(1, &web, 1)), 5, 4));
@@ -182,7 +182,7 @@ fn with_gpus(mut task: Task, priority: i32, count: u64) -> Task {
     task
 }
 
-/// A node with so many gpus, with names of their own or without.
+/// Creates a node with counted or named GPUs.
 fn gpu_host(number: u128, count: u64, names: &[&str]) -> Node {
     let names = names.iter().map(|name| (*name).to_owned()).collect();
     let mut host = node(number);
@@ -192,7 +192,7 @@ fn gpu_host(number: u128, count: u64, names: &[&str]) -> Node {
 }
 
 #[test]
-fn who_makes_room_hands_no_generic_resources_over() {
+fn victim_does_not_hand_over_generic_resources() {
     for host in [gpu_host(1, 2, &[]), gpu_host(1, 0, &["a", "b"])] {
         let mut cluster = Cluster::default();
         cluster.put(host);
@@ -217,7 +217,7 @@ fn who_makes_room_hands_no_generic_resources_over() {
 }
 
 #[test]
-fn a_host_port_is_handed_over_by_one_that_may_go_on_alone() {
+fn only_live_task_hands_over_host_port() {
     for (desired, expected) in [(TaskState::Running, Some(node(1).id)), (TaskState::Shutdown, None)]
     {
         let mut cluster = Cluster::default();
@@ -229,13 +229,14 @@ fn a_host_port_is_handed_over_by_one_that_may_go_on_alone() {
         let next = pending(task(2, &web, 1));
         cluster.put(Task { desired: TaskState::Ready, ports: ports(), ..next });
         schedule(&mut cluster);
-        assert_eq!(cluster.task(2).node, expected, "the old one is to be {desired}");
+        assert_eq!(cluster.task(2).node, expected, "old task has desired state {desired}");
     }
 }
 
-/// The same as with memory, where each that is told to stop has a successor at once.
+/// High-priority tasks eventually get their generic resources, even if every victim is replaced
+/// immediately.
 #[test]
-fn in_the_end_the_important_have_their_generic_resources() {
+fn high_priority_tasks_eventually_get_generic_resources() {
     for seed in 0..60 {
         let mut random = Lcg(seed);
         let mut cluster = Cluster::default();
@@ -270,6 +271,6 @@ fn in_the_end_the_important_have_their_generic_resources() {
         for number in 1..=2 {
             assert!(cluster.task(number).node.is_some(), "seed {seed}: {:?}", cluster.task(number));
         }
-        assert!(last <= 108, "seed {seed}: {last}: one after the other makes room");
+        assert!(last <= 108, "seed {seed}: {last}: too many preemptions");
     }
 }

@@ -1,4 +1,5 @@
-//! Bounds, host ports, generic resources and priorities, while tasks and nodes come and go.
+//! Property tests for replica limits, host ports, generic resources and priorities under task and
+//! node churn.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use super::schedule;
 use crate::store::{Node, Store, Task};
 use crate::testing::{Cluster, Lcg, for_any, host_port, node, pending, service, task};
 
-/// What the tests' services want, by their numbers.
+/// IDs of the test services, named after their requirement.
 const BOUND: u128 = 1;
 const PORT: u128 = 2;
 const LOW: u128 = 3;
@@ -33,7 +34,7 @@ fn host(number: u128, gpus: u64) -> Node {
     host
 }
 
-/// A task that waits for a node, in a slot of its own.
+/// Creates a pending task in its own slot.
 fn waiting(number: u64, kind: u128, bound: u64, gpus: u64) -> Task {
     let web = service(kind, &format!("web-{kind}"), 1);
     let mut waiting = pending(task(u128::from(number), &web, number));
@@ -70,7 +71,7 @@ fn assert_kept(store: &Store, bound: u64) {
     for host in store.nodes() {
         let name = &host.spec.name;
         assert!(count(store, host.id, BOUND) <= bound, "{name} has more than {bound}");
-        assert!(count(store, host.id, PORT) <= 1, "{name} gives its port twice");
+        assert!(count(store, host.id, PORT) <= 1, "{name} has the host port allocated twice");
         let mut names = BTreeSet::new();
         let mut given = 0;
         for task in store.node_tasks(host.id).filter(|task| task.holds_resources()) {
@@ -79,27 +80,27 @@ fn assert_kept(store: &Store, bound: u64) {
             assert_eq!(of_task, wanted(task), "{} holds what it reserved", task.id);
             given += of_task;
             for held in task.generic_resources.iter().flat_map(|one| &one.names) {
-                assert!(names.insert(held), "{held} of {name} is given twice");
+                assert!(names.insert(held), "{held} of {name} is allocated twice");
             }
         }
         let total = &host.description.generic_resources[0];
         let all = total.count + total.names.len() as u64;
-        assert!(given <= all, "{given} of {all} of {name} are given");
+        assert!(given <= all, "{given} of {all} GPUs of {name} are allocated");
         assert!(names.iter().all(|held| total.names.contains(held)), "{names:?} of {name}");
         if host.spec.availability() == NodeAvailability::Active {
             let waits = |kind| store.pending_tasks().any(|task| is_of(task, kind));
-            assert!(!waits(BOUND) || count(store, host.id, BOUND) == bound, "{name} has room");
+            assert!(!waits(BOUND) || count(store, host.id, BOUND) == bound, "a task is pending although {name} has capacity");
             assert!(!waits(PORT) || count(store, host.id, PORT) == 1, "{name}'s port is free");
         }
     }
-    // Only for what is more important somebody is told to end.
+    // Only low-priority tasks may be preempted.
     for ending in store.tasks().filter(|task| !task.stop_reason.is_empty()) {
-        assert!(is_of(ending, LOW), "{} ends: {}", ending.id, ending.stop_reason);
+        assert!(is_of(ending, LOW), "{} was stopped: {}", ending.id, ending.stop_reason);
     }
 }
 
 #[test]
-fn what_a_node_has_is_given_once_and_to_the_important_first() {
+fn resources_are_allocated_once_and_by_priority() {
     for_any(100, (1u64..4, 1u64..4, any::<u64>()), |(hosts, bound, seed)| {
         let mut random = Lcg(seed);
         let mut cluster = Cluster::default();
@@ -138,7 +139,7 @@ fn what_a_node_has_is_given_once_and_to_the_important_first() {
             schedule(&mut cluster);
             assert_kept(&cluster.store, bound);
         }
-        // Nobody comes any more: it comes to rest.
+        // Without new tasks, the scheduler must converge.
         let mut rounds = 0;
         loop {
             let (_, changes) = cluster.propose(super::run);
@@ -149,7 +150,7 @@ fn what_a_node_has_is_given_once_and_to_the_important_first() {
                 break;
             }
             rounds += 1;
-            assert!(rounds < 30, "it does not come to rest");
+            assert!(rounds < 30, "the scheduler did not converge");
         }
         let store = &cluster.store;
         for waiting in store.pending_tasks().filter(|task| is_of(task, HIGH)) {

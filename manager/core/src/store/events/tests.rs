@@ -1,4 +1,4 @@
-//! What is remembered, and for how long.
+//! Tests for event recording and retention.
 
 use shoal_proto::api::time::timestamp;
 
@@ -6,14 +6,14 @@ use super::*;
 use crate::store::Change;
 use crate::testing::{Cluster, node, placed, service, task};
 
-/// Commits an object and remembers it.
+/// Commits an object and records its events.
 fn put(cluster: &mut Cluster, author: Option<&str>, object: impl Into<Object>) {
     let events = cluster.put(object);
     let author = author.map(|user| Author { user: user.to_owned(), node: "m1".to_owned() });
     cluster.store.remember(&Origin { time: timestamp(cluster.now), author }, &events);
 }
 
-/// `KIND ACTION NAME ATTRIBUTE=VALUE…` of all that is known after an entry.
+/// Renders the entries after `after` as `KIND ACTION NAME ATTRIBUTE=VALUE…`.
 fn told(store: &Store, after: u64) -> Vec<String> {
     let entries = store.history(after);
     let line = |entry: &Arc<HistoryEntry>| {
@@ -27,7 +27,7 @@ fn told(store: &Store, after: u64) -> Vec<String> {
 }
 
 #[test]
-fn a_task_is_followed_from_its_beginning_to_its_end() {
+fn records_task_lifecycle() {
     let mut cluster = Cluster::default();
     put(&mut cluster, Some("alice"), node(1));
     let web = service(1, "web", 1);
@@ -58,12 +58,12 @@ fn a_task_is_followed_from_its_beginning_to_its_end() {
     assert!(told(&cluster.store, u64::MAX).is_empty());
     let author = cluster.store.history(0)[1].author.clone().unwrap();
     assert_eq!((&*author.user, &*author.node), ("alice", "m1"));
-    // Nobody has asked for a task's end.
+    // A task's exit has no author.
     assert_eq!(cluster.store.history(0)[4].author, None);
 }
 
 #[test]
-fn images_that_are_gone_from_a_node_are_told_by_name() {
+fn records_untag_and_delete_for_removed_images() {
     let mut cluster = Cluster::default();
     put(&mut cluster, None, node(1));
     let image = RemovedImage {
@@ -75,7 +75,7 @@ fn images_that_are_gone_from_a_node_are_told_by_name() {
     let own = Arc::clone(cluster.store.nodes().next().unwrap());
     let told_by_it = removed_image(&own, &image, timestamp(cluster.now));
     let changes: Vec<_> = told_by_it.map(|entry| Change::Tell(Box::new(entry))).collect();
-    // As the log holds them.
+    // Round-trip through the Raft log format.
     let wire = changes.iter().map(shoal_proto::v1::Change::from);
     let read: Vec<Change> = wire.map(|change| change.try_into().unwrap()).collect();
     assert_eq!(read, changes);
@@ -88,7 +88,7 @@ fn images_that_are_gone_from_a_node_are_told_by_name() {
 }
 
 #[test]
-fn what_people_have_changed_is_known_for_longer_and_all_is_after_a_restart() {
+fn user_changes_are_kept_longer_and_history_survives_restore() {
     let mut cluster = Cluster::default();
     put(&mut cluster, Some("alice"), service(1, "web", 1));
     put(&mut cluster, None, service(2, "db", 1));
@@ -108,7 +108,7 @@ fn what_people_have_changed_is_known_for_longer_and_all_is_after_a_restart() {
 }
 
 #[test]
-fn what_nodes_say_of_images_takes_the_place_of_nothing_else() {
+fn image_events_do_not_evict_other_events() {
     let mut cluster = Cluster::default();
     put(&mut cluster, None, service(1, "web", 1));
     let time = timestamp(cluster.now);

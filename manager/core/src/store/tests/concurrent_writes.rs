@@ -1,5 +1,5 @@
-//! Two who decide on the same view. What both may do by themselves the store lets only one do; the other
-//! decides again, and finds another way or says what stands against it.
+//! Tests for two writers that decide on the same snapshot. Only one commits; the other retries and
+//! either succeeds differently or reports the conflict.
 
 use shoal_proto::v1::{NetworkSpec, PayloadKind, PayloadReference, PayloadSpec, ServiceSpec};
 
@@ -10,7 +10,7 @@ use crate::{deploy, lookup, network, payload};
 
 type Decide = dyn Fn(&Store, &mut Context<'_>, &mut Changes) -> Result<(), String>;
 
-/// What stood against the second, and what it says when it decides again.
+/// Races two writers. Returns the second writer's conflict and the result of its retry.
 #[track_caller]
 fn rivals(
     cluster: &mut Cluster,
@@ -23,7 +23,7 @@ fn rivals(
     decided.unwrap();
     cluster.apply(one);
     let index = cluster.store.version() + 1;
-    let conflict = cluster.store.apply(index, other).expect_err("both can't be");
+    let conflict = cluster.store.apply(index, other).expect_err("the writers must conflict");
     let (decided, again) = cluster.propose(second);
     if decided.is_ok() {
         cluster.apply(again);
@@ -71,7 +71,7 @@ fn remove_key() -> Box<Decide> {
     Box::new(|store, _, changes| text(payload::remove(store, PayloadKind::Secret, "key", changes)))
 }
 
-/// The network net, the secret key, and the network of all services.
+/// Creates a cluster with network `net`, secret `key` and the default network.
 fn cluster() -> Cluster {
     let mut cluster = Cluster::default();
     cluster.put(bare_network(1, "net", "10.9.0.0/24"));
@@ -84,7 +84,7 @@ fn cluster() -> Cluster {
 }
 
 #[test]
-fn two_networks_get_two_ranges() {
+fn concurrent_networks_get_distinct_subnets() {
     let mut cluster = cluster();
     let (conflict, again) = rivals(&mut cluster, &*make_network("a"), &*make_network("b"));
     assert!(matches!(conflict, Conflict::Taken { .. }), "{conflict}");
@@ -103,7 +103,7 @@ fn a_port_is_published_by_one_service() {
 }
 
 #[test]
-fn what_a_service_is_put_on_meanwhile_is_not_removed() {
+fn concurrent_use_and_removal_conflict() {
     for (edit, remove) in [
         (on_net as fn(&mut ServiceSpec), remove_network as fn() -> Box<Decide>),
         (with_key, remove_key),

@@ -1,4 +1,4 @@
-//! Who may send what to whom: the rules that let packets pass, or not.
+//! iptables rules for packet filtering and network isolation.
 
 use super::{SENT_BY_A_PROGRAM, Writer};
 use crate::firewall::iptables::bytecode;
@@ -10,23 +10,25 @@ use crate::model::masquerade::AGREED;
 use crate::model::name::sender;
 use crate::overlay;
 
-/// A segment that neither begins a connection nor refuses one.
+/// Matches TCP segments with neither SYN nor RST set.
 const NO_HANDSHAKE: &str = "-p tcp -m tcp --tcp-flags SYN,RST NONE";
 
 impl Writer<'_> {
-    /// Where no network has IPv6, containers and other nodes send none: not by the addresses that each link has for itself
-    /// either, which the host answers at.
+    /// Drops all IPv6 from containers and the overlay when no network uses IPv6. The host would
+    /// otherwise be reachable through link-local addresses.
     pub(super) fn no_ipv6(&mut self) {
         for device in [self.veths(), self.names.overlay()] {
             self.add(Table::Raw, "PREROUTING", format!("-i {device} -j DROP"));
         }
     }
 
-    /// An ICMP error speaks of a connection, and is taken for a part of it: a container's only of one that it has
-    /// itself. Others would carry data out of internal networks, and end or slow down what is not theirs.
+    /// Lets a container send ICMP errors only about its own connections. Conntrack treats such
+    /// errors as RELATED, so forged ones could leak data from internal networks, or reset or slow
+    /// down other connections.
     pub(super) fn strange_errors(&mut self) {
         let (veths, errors) = (self.veths(), self.chains.named("ERRORS"));
-        // Not by ICMP's name: `-p` stops at an Authentication Header, and conntrack does not.
+        // Do not match on the ICMP protocol: `-p` stops at an Authentication Header, but conntrack
+        // does not.
         for protocol in ["tcp", "udp"] {
             self.add(Table::Filter, "ERRORS", format!("-p {protocol} -j RETURN"));
         }
@@ -39,8 +41,8 @@ impl Writer<'_> {
         self.add(Table::Filter, "ERRORS", "-j DROP".to_owned());
     }
 
-    /// Gateways answer their own network alone, and an internal network has nothing of the node's but
-    /// names.
+    /// Adds the INPUT rules. A gateway is reachable only from its own network, and internal
+    /// networks can use only DNS and ping on the node.
     pub(super) fn input(&mut self) {
         let gateways = self.chains.named("GATEWAYS");
         if self.view.family == Family::V4 {
@@ -50,7 +52,8 @@ impl Writer<'_> {
             }
         }
         if self.view.others.is_some() {
-            // The way between nodes is for containers. Nodes try it by echoes, and by connections that may be refused.
+            // The overlay is for container traffic. Nodes only probe it, with ICMP echo and with
+            // TCP connections that may be reset.
             let (device, icmp) = (self.names.overlay(), self.icmp());
             let begun = "-m conntrack ! --ctstate RELATED,ESTABLISHED";
             let reset = format!("-i {device} -p tcp {begun} -j REJECT --reject-with tcp-reset");
@@ -63,23 +66,24 @@ impl Writer<'_> {
             Family::V6 => &["-p ipv6-icmp -m icmp6 --icmpv6-type 2"],
         };
         for trouble in troubles {
-            // They speak of what is no connection of anybody's: of packets between nodes.
+            // ICMP errors without a tracked connection could target the overlay's untracked outer
+            // packets.
             let state = "-m conntrack --ctstate INVALID,UNTRACKED -j DROP";
             self.add(Table::Filter, "INPUT", format!("-i {veths} {trouble} {state}"));
         }
-        // A broadcast would be led by no rule, and be passed on by the proxy as the node's own.
+        // A broadcast would bypass DNAT, and the proxy would relay it with the node's source
+        // address.
         let to_all = format!("-i {veths} -p udp -m addrtype ! --dst-type LOCAL -j DROP");
         self.add(Table::Filter, "INPUT", to_all);
         self.not_led();
         self.moved_ports();
         if self.view.family == Family::V6 {
-            // Router and neighbour solicitations and advertisements: IPv6 asks with multicast packets
-            // from the containers' own addresses who has one (RFC 4861).
+            // Allow router solicitations and neighbor discovery, which use multicast (RFC 4861).
             for kind in [133, 135, 136] {
                 let rule = format!("-p ipv6-icmp -m icmp6 --icmpv6-type {kind} -j RETURN");
                 self.add(Table::Filter, "INPUT", rule);
             }
-            // There is nothing else on the link to a container.
+            // Containers need no other link-local traffic.
             let veths = self.veths();
             for nobody in ["::/128", "fe80::/10"] {
                 self.add(Table::Filter, "INPUT", format!("-s {nobody} -i {veths} -j DROP"));
@@ -115,7 +119,7 @@ impl Writer<'_> {
         self.questions();
     }
 
-    /// What is invalid is not translated either, and would come to the proxy.
+    /// Drops INVALID packets to published ports. They bypass NAT and would reach the proxy.
     fn not_led(&mut self) {
         let invalid =
             format!("! -i lo -m conntrack --ctstate INVALID -j {}", self.chains.named("NOT-LED"));
@@ -134,7 +138,8 @@ impl Writer<'_> {
         }
     }
 
-    /// A program's flow that meets another is moved to any port. At a published one it would get what a client sends there.
+    /// Drops replies to host flows whose source port was remapped to a published port after a
+    /// conntrack clash. Such flows would intercept client traffic.
     fn moved_ports(&mut self) {
         let (ports, moved) = (self.view.led_ports(), self.chains.named("MOVED"));
         if !ports.is_empty() {
@@ -147,7 +152,8 @@ impl Writer<'_> {
         }
     }
 
-    /// Conntrack reads past IPv6's Authentication Header (RFC 4302), and rules do not: such a packet would begin a flow that none has seen.
+    /// Disables tracking of packets with an IPv6 Authentication Header (RFC 4302). Conntrack parses
+    /// past the header but rules do not, so such a packet could create an unchecked flow.
     pub(super) fn authenticated(&mut self) {
         for which in
             [format!("-i {} -p 51", self.veths()), "-p 51 -m addrtype --dst-type LOCAL".into()]
@@ -156,7 +162,8 @@ impl Writer<'_> {
         }
     }
 
-    /// Names are answered whatever else the host lets in, and by nobody but the node.
+    /// Accepts redirected DNS queries regardless of the host's rules, and rejects port 53 on
+    /// gateways where the embedded DNS server is not listening.
     fn questions(&mut self) {
         let led = "-m conntrack --ctstate DNAT -j ACCEPT";
         self.add(Table::Filter, "GATEWAYS", led.to_owned());
@@ -174,8 +181,8 @@ impl Writer<'_> {
         }
     }
 
-    /// A published port that leads nowhere refuses clients as one that is closed; the proxy has it open, so that nobody
-    /// takes it. What they have open already goes on.
+    /// Rejects new connections to published ports without endpoints, which the proxy keeps bound to
+    /// reserve them. Established TCP connections are unaffected.
     pub(super) fn idle_ports(&mut self) {
         let view = self.view;
         let unreachable = match view.family {
@@ -194,14 +201,16 @@ impl Writer<'_> {
         }
     }
 
-    /// What is wrapped for another node is believed there, at each of its addresses and whether this one has
-    /// anything to send it or not: only the kernel of a node wraps, never who sends by it.
+    /// Blocks containers from sending forged overlay packets. Peers trust encapsulated traffic from
+    /// this node on any of their addresses, so only the kernel may generate it.
     fn wraps_nothing(&mut self) {
         let (veths, inside) = (self.veths(), self.chains.named("INSIDE"));
         let wrapped = format!("-p udp -m udp --dport {}", overlay::PORT);
-        // Answers of containers elsewhere leave under this node's address, and may get that port only here.
+        // Replies from remote containers leave with this node's address, and NAT on this node may
+        // give them the overlay port.
         let elsewhere = self.view.others.as_ref().map(|_| self.names.overlay());
-        // The port can still change after the rules, where the checksum is put in its place.
+        // Also match the VXLAN header, because checksum offload can overwrite the port after
+        // filtering.
         let ([flags, vni], udp) = (overlay::HEADER, "0x0>>0x16&0x3c@");
         let begins_so = format!("-p udp -m u32 --u32 \"{udp}0x8={flags:#x}&&{udp}0xc={vni:#x}\"");
         for from in [veths].into_iter().chain(elsewhere) {
@@ -212,14 +221,14 @@ impl Writer<'_> {
         self.forges_nothing();
     }
 
-    /// The same of programs on this node.
+    /// Blocks host processes from sending forged overlay packets.
     pub(super) fn forges_nothing(&mut self) {
         let wrapped = format!("-p udp -m udp --dport {}", overlay::PORT);
         let forged = format!("{SENT_BY_A_PROGRAM} -m mark ! --mark {:#x} -j DROP", marks::WRAPPED);
         self.add(Table::Raw, "OUTPUT", format!("! -o lo {wrapped} {forged}"));
     }
 
-    /// Nobody but the nodes sends what is between nodes.
+    /// Accepts overlay packets only from peer nodes.
     fn nodes_alone(&mut self, others: &Others) {
         let nodes = self.chains.named("NODES");
         let rule = format!("-p udp -m udp --dport {} -j {nodes}", overlay::PORT);
@@ -228,13 +237,14 @@ impl Writer<'_> {
             self.add(Table::Filter, "NODES", format!("-s {peer} -j RETURN"));
         }
         self.add(Table::Filter, "NODES", "-j DROP".to_owned());
-        // Packets that hold others are not tracked: those in them are.
+        // Track only the inner packets, not the encapsulating ones.
         if others.marks.is_empty() {
             return;
         }
         let wrapped = self.chains.named("WRAPPED");
         let rule = format!("-p udp -m udp --dport {}", overlay::PORT);
-        // No node sends those. A container does by a checksum on the header's length, and the rules there have seen other ports.
+        // Nodes never send IP options. A container can add them by aiming checksum offload at the
+        // header length, after its node's rules have checked different ports.
         let options = format!("{rule} -m bpf --bytecode \"{}\" -j DROP", bytecode::has_options());
         self.add(Table::Raw, "PREROUTING", options);
         let into = format!("{rule} -m addrtype --dst-type LOCAL -j CT --notrack");
@@ -253,7 +263,8 @@ impl Writer<'_> {
         }
     }
 
-    /// What is of one network passes, and what goes out of one, and nothing between two.
+    /// Adds the FORWARD rules, which allow outbound traffic and traffic within a network, and
+    /// isolate networks from each other.
     pub(super) fn forward(&mut self) {
         let networks = self.chains.named("NETWORKS");
         let (anchor, device) = (self.names.anchor(), self.names.overlay());
@@ -262,7 +273,7 @@ impl Writer<'_> {
             Family::V6 => "icmp6-addr-unreachable",
         };
         if self.view.others.is_some() {
-            // This node is no other's router to anything but containers.
+            // Route traffic from peers only to containers.
             let begun = "-m conntrack ! --ctstate RELATED,ESTABLISHED";
             let inside = self.chains.named("INSIDE");
             self.add(Table::Filter, "FORWARD", format!("-i {device} {begun} -j {inside}"));
@@ -271,14 +282,15 @@ impl Writer<'_> {
         self.add(Table::Filter, "INSIDE", "-j DROP".to_owned());
         self.each(Table::Filter, "FORWARD", |one| format!("-s {} -j {networks}", one.subnet));
         self.each(Table::Filter, "FORWARD", |one| format!("-d {} -j {networks}", one.subnet));
-        // Answers pass every firewall, so nobody may choose whom he answers by a first packet that he has forged.
+        // Replies pass every firewall, so a spoofed first packet must not let a container open a
+        // connection in the reply direction.
         let answer = "-m conntrack --ctstate DNAT --ctdir REPLY";
         let begins = format!("-p tcp -m tcp --tcp-flags SYN,ACK SYN {answer} -j DROP");
         self.add(Table::Filter, "NETWORKS", begins);
         self.handshake();
         let established = "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT";
         self.add(Table::Filter, "NETWORKS", established.to_owned());
-        // They have most of the connections that the host can keep in mind.
+        // Block new connections of the containers that are exhausting the conntrack table.
         for address in &self.view.crowding {
             self.add(Table::Filter, "NETWORKS", format!("-s {address} -j DROP"));
             self.add(Table::Filter, "NETWORKS", format!("-d {address} -j DROP"));
@@ -308,9 +320,9 @@ impl Writer<'_> {
             |one| format!("-d {} -j DROP", one.subnet),
         ];
         rules.iter().for_each(|rule| self.each(Table::Filter, "NETWORKS", rule));
-        // A network's routes to other nodes are there before its rules.
+        // A network's overlay routes are installed before its rules.
         self.add(Table::Filter, "NETWORKS", format!("-o {device} -j DROP"));
-        // Only what is from containers is left.
+        // Only outbound container traffic reaches this point.
         self.add(
             Table::Filter,
             "NETWORKS",
@@ -319,14 +331,16 @@ impl Writer<'_> {
         let midway =
             format!("{NO_HANDSHAKE} -m conntrack --ctstate NEW -j REJECT --reject-with tcp-reset");
         self.add(Table::Filter, "NETWORKS", midway);
-        // What has no ports would take all that its peer sends so to the node.
+        // Masquerading a protocol without ports would capture all traffic of that protocol from the
+        // peer to the node.
         for protocol in ["tcp", "udp", "sctp", self.icmp()] {
             self.add(Table::Filter, "NETWORKS", format!("-p {protocol} -j ACCEPT"));
         }
         self.add(Table::Filter, "NETWORKS", "-j DROP".to_owned());
     }
 
-    /// A connection that leaves carries nothing until its server has agreed, which a label notes: that may take it for another's.
+    /// Blocks data on an outbound TCP connection until the server's SYN-ACK sets a conntrack label.
+    /// The server could otherwise take the data as part of another client's connection.
     fn handshake(&mut self) {
         let early = "-m conntrack --ctstate SNAT ! --ctstatus ASSURED";
         let rule = format!("-p tcp {early} -j {}", self.chains.named("HANDSHAKE"));
@@ -352,8 +366,8 @@ impl Writer<'_> {
         self.add(Table::Filter, "HANDSHAKE", "-j DROP".to_owned());
     }
 
-    /// What another node may have let pass: what is of one network, what its own programs send, and what a published port
-    /// leads to.
+    /// Accepts only the overlay traffic that a peer may legitimately forward: within one network,
+    /// from the peer's host, or to the target of a published port.
     fn passed_by(&mut self, others: &Others) {
         let (device, anchor) = (self.names.overlay(), self.names.anchor());
         let passed = self.chains.named("PASSED");
@@ -376,8 +390,8 @@ impl Writer<'_> {
         self.add(Table::Filter, "PASSED", "-j DROP".to_owned());
     }
 
-    /// Nothing passes between devices that forwarded nothing before there were containers, but what stays on a bridge:
-    /// that comes by here too, where the host has its frames filtered (br_netfilter).
+    /// Drops traffic between host interfaces that had forwarding disabled before the engine enabled
+    /// it. Traffic within a bridge is exempt, because br_netfilter also sends it through FORWARD.
     pub(super) fn strangers(&mut self) {
         let between = self.chains.named("BETWEEN");
         let view = self.view;
@@ -390,20 +404,20 @@ impl Writer<'_> {
         }
     }
 
-    /// A container sends from its own addresses alone. IPv6 has no rp_filter, and a host may have a loose
-    /// one for all of its devices.
+    /// Drops container packets with spoofed source addresses. rp_filter is not enough: IPv6 has
+    /// none, and the host may force loose mode.
     pub(super) fn own_senders(&mut self) {
         let (senders, veths) = (self.chains.named("SENDERS"), self.veths());
         self.add(Table::Raw, "PREROUTING", format!("-i {veths} -j {senders}"));
         let of_the_link: &[&str] = match self.view.family {
-            // For DHCP the kernel finds a way to such a sender.
+            // The kernel's reverse path check accepts these sources for the sake of DHCP.
             Family::V4 => &["-s 0.0.0.0/8 -j DROP"],
             Family::V6 => &["-s ::/128 -j RETURN", "-s fe80::/10 -j RETURN"],
         };
         for rule in of_the_link.iter().chain(&["-m rpfilter --invert -j DROP"]) {
             self.add(Table::Raw, "SENDERS", (*rule).to_owned());
         }
-        // Nor does a neighbour of the node send from a container's.
+        // Also stop hosts on the LAN from spoofing container addresses.
         let forged = self.chains.named("FORGED");
         self.add(Table::Raw, "PREROUTING", format!("! -i {veths} -j {forged}"));
         self.add(Table::Raw, "FORGED", format!("-i {} -j RETURN", self.names.overlay()));

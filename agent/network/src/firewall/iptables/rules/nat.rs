@@ -1,4 +1,4 @@
-//! Where packets go, and under which address: translations, and the marks that lead replies back.
+//! iptables rules for NAT and for the marks that route replies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,9 +13,10 @@ use crate::model::masquerade::SourcePorts;
 use crate::model::name::sender;
 
 impl Writer<'_> {
-    /// Connections from where this node has no way to by itself are marked with the one that they came by, and their
-    /// replies go back by it; the mark must not go on to the outer packet, which would follow it too. Those of each
-    /// node are a zone: a client may use one port of its own for connections by two.
+    /// Marks overlay connections that fail the reverse path check with the forwarding node, so that
+    /// replies return through it. The mark is cleared before encapsulation, or the outer packet
+    /// would follow it too. Each peer has its own conntrack zone, because a client may connect
+    /// through two nodes from the same port.
     pub(super) fn marks(&mut self) {
         let Some(others) = &self.view.others else { return };
         let (device, arriving) = (self.names.overlay(), self.chains.named("ARRIVING"));
@@ -38,18 +39,19 @@ impl Writer<'_> {
         }
         let (mark, mask) = (marks::MARK, marks::MARK_MASK);
         if !others.marks.is_empty() {
-            // It would be answered to whatever host it names.
+            // Drop connections from unknown peers. Replies would go to whichever source address
+            // they claim.
             let unknown = format!("-m connmark ! --mark {mark:#x}/{mask:#x} -j DROP");
             self.add(Table::Mangle, "ARRIVING", unknown);
         }
         let back = format!("-m connmark --mark {mark:#x}/{mask:#x} -j CONNMARK --restore-mark");
         let marked = format!("-m conntrack --ctdir REPLY -m connmark --mark {mark:#x}/{mask:#x}");
-        // What has come by a node is answered here, and not by a node.
+        // Replies to a connection forwarded by a peer must originate on this node.
         self.add(Table::Mangle, "PREROUTING", format!("-i {device} {marked} -j DROP"));
         let reply = format!("! -i {device} -m conntrack --ctdir REPLY {back}");
         self.add(Table::Mangle, "PREROUTING", reply);
         if self.view.family == Family::V4 {
-            // A node that tries the way is answered by the same.
+            // Route replies to reachability probes back through the overlay.
             let answer = format!("-p icmp -m icmp --icmp-type 0 -m conntrack --ctdir REPLY {back}");
             self.add(Table::Mangle, "OUTPUT", answer);
         }
@@ -59,8 +61,8 @@ impl Writer<'_> {
         self.add(Table::Mangle, "POSTROUTING", wrapped);
     }
 
-    /// A gateway's port for names, and the services' addresses: each network's have a chain, for its own
-    /// containers and for the node.
+    /// Adds DNAT rules for DNS and service VIPs. Each network's VIPs have one chain, used by its
+    /// containers and by the host.
     pub(super) fn names_and_services(&mut self) {
         for Range { subnet, gateway, dns, .. } in &self.view.networks {
             let Some(port) = dns else { continue };
@@ -100,7 +102,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Ports of the node; first those of one address.
+    /// Adds DNAT rules for published ports. Ports on a specific address take precedence.
     pub(super) fn ports(&mut self) {
         let mut rules = BTreeMap::<bool, Vec<String>>::new();
         for balanced in &self.view.balanced {
@@ -118,10 +120,10 @@ impl Writer<'_> {
         rules.into_values().flatten().for_each(|rule| self.add(Table::Nat, "PORTS", rule));
     }
 
-    /// Whose address a connection has that leaves this node, or comes back to where it came from.
+    /// Adds SNAT rules for outbound and hairpin connections.
     pub(super) fn senders(&mut self) {
         let (itself, leaving) = (self.chains.named("ITSELF"), self.chains.named("LEAVING"));
-        // Who calls its own service and gets itself is given the gateway as its caller.
+        // Hairpin NAT: a container that is load balanced to itself sees the gateway as the client.
         let view = self.view;
         let targets: BTreeSet<&IpAddr> =
             view.balanced.iter().flat_map(|one| &one.targets).collect();
@@ -139,7 +141,8 @@ impl Writer<'_> {
         }
         self.each(Table::Nat, "POSTROUTING", |one| format!("-s {} -j {leaving}", one.subnet));
         self.each(Table::Nat, "LEAVING", |one| format!("-d {} -j RETURN", one.subnet));
-        // A program of the node's could have its own flows meet, and the kernel move one to any port.
+        // Do not masquerade host processes, which could provoke a conntrack clash to be remapped to
+        // an arbitrary port.
         self.add(Table::Nat, "LEAVING", format!("{SENT_BY_A_PROGRAM} -j RETURN"));
         self.source_ports();
         self.of_programs();
@@ -150,7 +153,8 @@ impl Writer<'_> {
         }
     }
 
-    /// Flows of the node's programs to a service's address, and those that can meet them, are moved to no port that the host serves at.
+    /// Restricts source port remapping for host flows to VIPs, and for flows that can clash with
+    /// them, so that they never get a port on which the host serves.
     fn of_programs(&mut self) {
         let (veths, programs) = (self.veths(), self.chains.named("PROGRAMS"));
         self.add(
@@ -168,7 +172,7 @@ impl Writer<'_> {
         }
     }
 
-    /// The port that a connection leaves by.
+    /// Adds the masquerade rules that select source ports for outbound connections.
     fn source_ports(&mut self) {
         let SourcePorts { range, own, .. } = &self.view.source_ports;
         let mut chains = BTreeMap::new();
@@ -185,9 +189,9 @@ impl Writer<'_> {
         }
     }
 
-    /// A node that asks this one for what runs there itself would take the reply as its own: it sees
-    /// this one as its caller. Of its addresses others know one: its programs are seen by that, and the containers
-    /// of its own network, whose addresses others have there.
+    /// Rewrites the source of overlay traffic to this node's advertised address when replies would
+    /// not return otherwise. This covers peers that are forwarded back to their own containers,
+    /// host processes, and containers on the node-local network, whose subnet exists on every node.
     fn by_a_detour(&mut self, others: &Others) {
         let mut nodes = BTreeMap::new();
         for (address, node) in &others.homes {

@@ -1,5 +1,5 @@
-//! Each file under `golden/` is the whole text for the state that its test builds, and can be given
-//! to `iptables-restore --noflush` (`ip6tables-restore` for the last) as it is.
+//! Golden tests for the iptables rules. Each file in `golden/` is valid input for
+//! `iptables-restore --noflush`, or `ip6tables-restore` for IPv6.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -25,11 +25,11 @@ fn assert_text(view: &View, expected: &str) {
     let actual = restore_script::from_found(&chains(), &Listing::default(), &rules(view));
     if actual != expected {
         let same = actual.lines().zip(expected.lines()).take_while(|(a, b)| a == b).count();
-        panic!("differs from line {} on; the text is\n{actual}", same + 1);
+        panic!("rules differ at line {}; actual rules:\n{actual}", same + 1);
     }
 }
 
-/// An address of a network that [`range`] makes.
+/// Returns an address in a network created by [`range`].
 fn address(network: u8, host: u8) -> IpAddr {
     [10, network, 0, host].into()
 }
@@ -79,12 +79,12 @@ fn three() -> [IpAddr; 3] {
 }
 
 #[test]
-fn a_network_has_its_resolver_and_a_way_out() {
+fn network_has_dns_and_masquerading() {
     assert_text(&view(vec![range(1)]), include_str!("golden/one_network.rules"));
 }
 
 #[test]
-fn a_vip_leads_by_turns_to_its_targets_from_its_network_and_the_node() {
+fn vip_balances_round_robin_for_network_and_host() {
     let networks = vec![range(1), Range { internal: true, ..range(2) }];
     let elsewhere = vip("far", address(9, 2), &[address(9, 11)]);
     let balanced = vec![vip("web", address(1, 2), &three()), elsewhere];
@@ -93,7 +93,7 @@ fn a_vip_leads_by_turns_to_its_targets_from_its_network_and_the_node() {
 }
 
 #[test]
-fn published_ports_lead_to_endpoints_and_those_of_one_address_come_first() {
+fn forwards_published_ports_with_specific_addresses_first() {
     let mut at_one = port(Protocol::Tcp, 8080, 443, &three()[..1]);
     let Front::Port { address, .. } = &mut at_one.front else { unreachable!() };
     *address = Some(IpAddr::from([192, 0, 2, 10]));
@@ -108,7 +108,7 @@ fn published_ports_lead_to_endpoints_and_those_of_one_address_come_first() {
 }
 
 #[test]
-fn a_port_that_leads_nowhere_refuses_in_the_words_of_its_protocol() {
+fn rejects_ports_without_endpoints_per_protocol() {
     let refused = [
         (Protocol::Tcp, 8080, None),
         (Protocol::Tcp, 8443, Some("::1".parse().unwrap())),
@@ -140,7 +140,7 @@ fn others(home: IpAddr) -> Others {
 }
 
 #[test]
-fn what_comes_by_other_nodes_goes_back_by_them() {
+fn routes_replies_through_forwarding_node() {
     let balanced = vec![port(Protocol::Tcp, 8080, 80, &[address(1, 12)])];
     let others = Some(others(address(1, 12)));
     let view = View { balanced, others, ..view(vec![range(1)]) };
@@ -148,7 +148,7 @@ fn what_comes_by_other_nodes_goes_back_by_them() {
 }
 
 #[test]
-fn ipv6_has_the_same_and_asks_for_neighbours() {
+fn ipv6_rules_allow_neighbor_discovery() {
     let address = |host: u16| IpAddr::from([0xfd00, 1, 0, 0, 0, 0, 0, host]);
     let subnet = "fd00:1::/64".parse().unwrap();
     let network = Range { subnet, gateway: address(1), ..range(1) };
@@ -166,7 +166,7 @@ fn ipv6_has_the_same_and_asks_for_neighbours() {
 }
 
 #[test]
-fn questions_for_names_lead_to_where_they_are_answered_or_to_nobody() {
+fn redirects_or_rejects_dns_queries() {
     let networks = vec![Range { dns: Some(40_001), ..range(1) }, Range { dns: None, ..range(2) }];
     let text = restore_script::from_found(&chains(), &Listing::default(), &rules(&view(networks)));
     let refused = "-A SHOAL-GATEWAYS -d 10.2.0.1 -p udp -m udp --dport 53 -j REJECT \
@@ -178,7 +178,7 @@ fn questions_for_names_lead_to_where_they_are_answered_or_to_nobody() {
 }
 
 #[test]
-fn without_networks_the_node_is_guarded_and_others_from_it() {
+fn protects_host_and_peers_without_networks() {
     let balanced = vec![vip("web", address(1, 2), &three())];
     let idle = View { balanced, ..view(Vec::new()) };
     assert!(rules(&idle).is_empty());
@@ -198,7 +198,7 @@ fn without_networks_the_node_is_guarded_and_others_from_it() {
 }
 
 #[test]
-fn an_endpoint_more_changes_its_services_chain_alone() {
+fn adding_endpoint_rewrites_only_service_chain() {
     let of = |count: usize| {
         let balanced = vec![
             vip("db", address(1, 3), &three()[..1]),
@@ -220,7 +220,7 @@ fn an_endpoint_more_changes_its_services_chain_alone() {
 }
 
 #[test]
-fn what_is_not_wanted_any_more_goes_with_its_jumps() {
+fn removes_obsolete_chains_and_jumps() {
     let alone = rules(&view(vec![range(1)]));
     let with = View { others: Some(others(address(1, 12))), ..view(vec![range(1)]) };
     let text = restore_script::from_known(&chains(), &rules(&with), &alone);
@@ -237,7 +237,7 @@ fn what_is_not_wanted_any_more_goes_with_its_jumps() {
 }
 
 #[test]
-fn containers_that_nothing_leads_to_change_no_rule() {
+fn non_endpoint_containers_do_not_change_rules() {
     let balanced = vec![vip("web", address(1, 2), &three())];
     let with = View { balanced, ..view(vec![range(1)]) };
     let mut more = with.clone();
@@ -246,7 +246,7 @@ fn containers_that_nothing_leads_to_change_no_rule() {
 }
 
 #[test]
-fn every_chain_that_is_led_to_is_made_also_of_a_node_that_is_alone() {
+fn declares_all_jump_targets_without_peers() {
     let alone = Others { marks: Vec::new(), homes: BTreeMap::new(), ..others(address(1, 12)) };
     let view = View { others: Some(alone), ..view(vec![range(1)]) };
     let text = restore_script::from_found(&chains(), &Listing::default(), &rules(&view));
@@ -257,7 +257,7 @@ fn every_chain_that_is_led_to_is_made_also_of_a_node_that_is_alone() {
 }
 
 #[test]
-fn where_no_network_has_ipv6_containers_send_none() {
+fn drops_ipv6_without_ipv6_networks() {
     let six = View { family: Family::V6, ..view(Vec::new()) };
     let wanted = "*raw\n:SHOAL-PREROUTING - [0:0]\n-I PREROUTING -j SHOAL-PREROUTING\n\
         -A SHOAL-PREROUTING -i sh00+ -j DROP\n-A SHOAL-PREROUTING -i shoalvx-00 -j DROP\nCOMMIT\n";

@@ -1,7 +1,7 @@
-//! The chains that are the same on every host. Words in capitals are filled in by who puts them together.
+//! Templates for the static nftables chains. Uppercase words are placeholders.
 
-/// Where no network has IPv6, containers and other nodes send none: not by the addresses that each link has for itself
-/// either, which the host answers at. Clients of published ports may.
+/// Drops all IPv6 from containers and the overlay when no network uses IPv6, including link-local
+/// traffic to the host. External clients can still reach published ports over IPv6.
 pub(super) const NO_IPV6: &str = r#"  chain no_ipv6 {
     type filter hook prerouting priority raw; policy accept;
     iifname "VETHS" drop
@@ -13,8 +13,9 @@ pub(super) const NO_IPV6: &str = r#"  chain no_ipv6 {
   }
 "#;
 
-/// The proxy has published ports open, so that nobody takes them. Where one leads nowhere, clients are told so as by a
-/// port that is closed, and not let in and dropped. What they have open already goes on.
+/// Rejects new connections to published ports without endpoints. The proxy keeps those ports bound
+/// to reserve them, and would otherwise accept and then close the connection. Established TCP
+/// connections are unaffected.
 pub(super) const IDLE_PORTS: &str = r#"  chain idle_ports {
     tcp flags & (fin | syn | rst | ack) != syn accept
     meta l4proto . th dport @refused goto refuse
@@ -26,30 +27,40 @@ pub(super) const IDLE_PORTS: &str = r#"  chain idle_ports {
   }
 "#;
 
-/// What is neither from nor to containers, and was not forwarded before there were any. What stays on a bridge
-/// comes by here too, where the host has its frames filtered (br_netfilter).
+/// Drops traffic between host interfaces that had forwarding disabled before the engine enabled it.
+/// Traffic within a bridge is exempt, because br_netfilter also sends it through this hook.
 pub(super) const STRANGERS: &str = "    iifname . oifname @bridges accept
     iifname @closed oifname @closed drop\n";
 
-/// What every table has. Established flows keep the translation that they began with. An internal network
-/// has nothing of the node's but names: of what is translated, only questions for them lead to a gateway. What comes in is
-/// looked at before other firewalls drop what they do not know: a port that leads nowhere is to say so beside them too.
-/// Routes to a network's containers elsewhere are there before the rules know it: what takes one then would pass as the node's own.
-/// What has no ports does not leave: all that its peer sends of that protocol to the node would be the container's.
-/// A container's broadcast would be led by no rule, and be passed on by the proxy as the node's own.
+/// The base chains of every table with networks. Established flows keep their original translation.
 ///
-/// Answers pass every firewall, so nobody may choose whom he answers by a first packet that he has forged: none is from the node's
-/// own addresses, which IPv6 does not see to, and no answer begins a connection (RFC 9293, section 3.5: simultaneous open).
+/// Isolation:
+/// - Internal networks can use only DNS and ping on the node. DNS is the only DNAT to a gateway.
+/// - The input chain runs before other firewalls, so that ports without endpoints reject rather
+///   than drop.
+/// - Overlay routes exist before their network's rules. Traffic on them is dropped until then, or
+///   it would be trusted as the node's.
+/// - Protocols without ports cannot leave, because the container would capture all such traffic
+///   from its peer to the node.
+/// - Container broadcasts are dropped. They bypass DNAT, and the proxy would relay them with the
+///   node's address.
 ///
-/// A server may have a connection with the node's address that is not tracked: the host's from before the rules, or that of a
-/// container which has gone. So one that leaves begins with a handshake, and carries nothing until the server has agreed, which
-/// a label notes: `assured` comes later, or never. A published port among those that connections leave by takes none midway either. A bare
-/// acknowledgment comes in before, by which a client ends what is left of an old one (RFC 9293, section 3.5.1).
-/// What is invalid or untracked (ICMPv6 of the link) is not translated: it would leave under the container's address, or come to the proxy as a broadcast does.
+/// Spoofing: replies pass every firewall, so a forged first packet must not choose their
+/// destination. Packets from the node's own addresses are dropped, which IPv6 does not do by
+/// itself, and a reply cannot be a bare SYN (simultaneous open, RFC 9293, section 3.5).
 ///
-/// Where two flows would look the same, the kernel moves the second to any port, a published one too, whose clients it then gets.
-/// So no program of the node's is masqueraded, by which it could meet its own flows at will, and none is moved to a published port.
-/// By a service's address it still can: those flows, and all that they can meet, stay among the ports that connections leave by.
+/// Hijacking: a server may have an untracked connection with the node's address, from an exited
+/// container or from before the rules existed. An outbound connection must therefore start with a
+/// handshake and carries no data until the SYN-ACK sets a label (`assured` is set too late, or
+/// never). Published ports in the ephemeral range also reject mid-stream packets. A bare ACK is let
+/// in earlier, so that the client can reset a half-open connection (RFC 9293, section 3.5.1).
+/// Invalid and untracked packets, such as link-level ICMPv6, bypass NAT and would leak the
+/// container's address or reach the proxy.
+///
+/// Port remapping: on a conntrack clash, the kernel moves the second flow to an arbitrary port. If
+/// that port is published, the flow intercepts its clients. Host processes could provoke clashes at
+/// will, so they are never masqueraded or remapped to a published port. Their flows to VIPs, and
+/// flows that can clash with those, are confined to the ephemeral range.
 pub(super) const CHAINS: &str = r#"
   chain prerouting {
     type nat hook prerouting priority dstnat; policy accept;
@@ -144,15 +155,17 @@ pub(super) const CHAINS: &str = r#"
     FAMILY saddr @subnets ct state new tcp flags & (syn | rst) == 0 reject with tcp reset
     FAMILY saddr @subnets meta l4proto { tcp, udp, sctp, icmp, icmpv6 } accept
     FAMILY saddr @subnets drop
-    STRANGERS
+    RESTRICT_HOST_FORWARDING
   }
 "#;
 
-/// Where there are other nodes. Connections from where this node has no way to by itself are marked with the one that
-/// they came by, and their replies go back by it: clients outside, and containers that only that node knows. What
-/// has come by none that is known is dropped: it would be answered to whatever host it names; so are replies by another node, which would get there too. The mark
-/// must not go on to the outer packet, which would follow it too. Each packet comes by here, most of them in vain: what
-/// they differ in comes first.
+/// Chains that route replies back through the overlay.
+///
+/// Connections that fail the reverse path check (external clients, and containers known only to the
+/// peer) are marked with the forwarding node, and their replies return through it. Connections from
+/// unknown peers and replies arriving from the overlay are dropped, because they could be reflected
+/// to any host. The mark is cleared before encapsulation, or the outer packet would follow it too.
+/// Every packet traverses these chains, so the most selective matches come first.
 pub(super) const OVERLAY: &str = r#"
   chain mark_connections {
     type filter hook prerouting priority mangle; policy accept;
@@ -175,19 +188,22 @@ pub(super) const OVERLAY: &str = r#"
   }
 "#;
 
-/// A client may use one port of its own for connections by two nodes, which would look the same here: those
-/// of each node are a zone, and the container sees another port where two meet.
+/// Assigns a conntrack zone per peer, because a client may connect through two nodes from the same
+/// port. On a clash, the container sees a remapped port.
 pub(super) const TOLD_APART: &str = "    iifname \"OVERLAY_DEVICE\" FAMILY saddr != @shared \
      ct original zone set ether saddr map @zones\n";
 
-/// There is no such user; a packet without a socket has none at all, and matches nothing.
+/// Matches packets sent by a local process. No user has this UID, and packets without a socket
+/// never match.
 pub(super) const SENT_BY_A_PROGRAM: &str = "meta skuid != 4294967295";
 
-/// What is sent between nodes is IPv4, whatever it holds. A node that asks this one for what runs there
-/// itself would take the reply as its own: it sees this one as its caller. Of its addresses others know one:
-/// its programs are seen by that, also where a service's address has led them to a gateway's. So are the containers of its own
-/// network: another has each of their addresses there, and would get the errors about their packets, and have his fragments joined with
-/// theirs. A node that tries the way is answered by the same.
+/// IPv4-only overlay chains.
+///
+/// Traffic is source-translated to this node's advertised address in three cases: a peer is
+/// forwarded back to its own container and would receive the reply directly; a host process sends
+/// from an address that peers do not know, such as a gateway; or a container is on the node-local
+/// network. That subnet exists on every node, so ICMP errors and fragments would be mixed up with
+/// another container's. Replies to reachability probes return through the overlay.
 pub(super) const OVERLAY_V4: &str = r#"  chain by_a_detour {
     type nat hook postrouting priority srcnat; policy accept;
     oifname "OVERLAY_DEVICE" FAMILY saddr . FAMILY daddr @at_home snat FAMILY to OWN_ADDRESS
@@ -204,14 +220,14 @@ pub(super) const OVERLAY_V4: &str = r#"  chain by_a_detour {
   }
 "#;
 
-/// What is between nodes comes from them alone; there is much of it, so it comes first.
+/// Accepts overlay packets only from peers. Comes first because this traffic is frequent.
 pub(super) const BETWEEN_NODES: &str = "    udp dport OVERLAY_PORT FAMILY saddr @peers accept
     udp dport OVERLAY_PORT drop\n";
 pub(super) const NOT_HEARD: &str = "    udp dport OVERLAY_PORT drop\n";
 
-/// What is wrapped for another node is believed there, at each of its addresses and whether this one has anything
-/// to send it or not: only the kernel of a node wraps, never who sends by it. The port alone does not tell: with
-/// `NET_RAW` a container says where its packet's checksum is to be put, which happens after all rules (`PACKET_VNET_HDR`).
+/// Blocks containers from sending forged overlay packets, which peers would trust on any of their
+/// addresses. The VXLAN header is matched as well as the port, because a container with `NET_RAW`
+/// can overwrite the port after filtering through checksum offload (`PACKET_VNET_HDR`).
 pub(super) const WRAPPED_BY_CONTAINERS: &str =
     "    udp dport OVERLAY_PORT iifname \"VETHS\" FAMILY daddr != @subnets drop
     meta l4proto udp @th,64,64 OVERLAY_HEADER FAMILY saddr @subnets FAMILY daddr != @subnets drop\n";
@@ -222,48 +238,53 @@ pub(super) const WRAPPED_BY_PROGRAMS: &str = r#"
     WRAPPED_OUT
   }
 "#;
-/// Packets that hold others are not tracked: those in them are.
+/// Disables tracking of outgoing VXLAN packets. The inner packets are tracked instead.
 pub(super) const WRAPPED_OUT: &str = "    udp dport OVERLAY_PORT FAMILY daddr @peers notrack\n";
 
-/// An ICMP error speaks of a connection, and is taken for a part of it: a container's only of one that it has
-/// itself. Others would carry data out of internal networks, and end or slow down what is not theirs.
+/// Lets a container send ICMP errors only about its own connections. Conntrack treats such errors
+/// as related, so forged ones could leak data from internal networks, or reset or slow down other
+/// connections.
 pub(super) const STRANGE_ERRORS: &str = "    iifname \"VETHS\" ct state related \
      FAMILY saddr . ct original FAMILY saddr != @own FAMILY saddr . ct reply FAMILY saddr != @own drop\n";
 
-/// The same by hosts that this one relays for, and by containers elsewhere: their answers leave under this node's address,
-/// and may get that port only here.
+/// Blocks forged overlay packets from hosts that this node routes for and from remote containers.
+/// Replies from the latter leave with this node's address, and NAT on this node may give them the
+/// overlay port.
 pub(super) const WRAPPED_BY_OTHERS: &str =
     "    udp dport OVERLAY_PORT FAMILY daddr @peers FAMILY saddr != @peers drop
     udp dport OVERLAY_PORT iifname \"OVERLAY_DEVICE\" FAMILY daddr != @subnets drop\n";
 
-/// The way between nodes is for containers: the host's programs are reached by its links, where firewalls know who sends.
-/// Nodes try the way by echoes, and by connections that may be refused.
+/// Rejects connections from the overlay to host processes, which would bypass the host's
+/// interface-based firewall rules. Probes still work, because they use ICMP echo or accept a TCP
+/// reset.
 pub(super) const NOT_FOR_THE_HOST: &str = "    iifname \"OVERLAY_DEVICE\" meta l4proto != { icmp, icmpv6 } ct state != { established, related } goto refuse\n";
 
-/// What another node may have let pass: what is of one network, and what a published port leads to. This one is not its
-/// router to anywhere else.
+/// Accepts overlay traffic only within one network or to the target of a published port, so that
+/// peers cannot use this node as a router.
 pub(super) const FROM_NODES: &str = r#"    iifname "OVERLAY_DEVICE" oifname != "ANCHOR" FAMILY saddr . FAMILY daddr @same_network accept
     iifname "OVERLAY_DEVICE" FAMILY daddr . meta l4proto . th dport @targets accept
     iifname "OVERLAY_DEVICE" oifname != "ANCHOR" drop
 "#;
 
-/// No node has a reason to begin something by this one with a third, or with himself: he would answer it to any host.
-/// Nor with a container that it takes for an earlier one.
+/// Drops new overlay flows that would go back out through the overlay, whose replies could be
+/// reflected to any host. Also drops flows from unresponsive peers to addresses that have been
+/// reassigned.
 pub(super) const BACK_TO_NODES: &str = r#"    iifname "OVERLAY_DEVICE" oifname "OVERLAY_DEVICE" drop
     iifname "OVERLAY_DEVICE" ether saddr . FAMILY daddr @unheard drop
 "#;
 
-/// Their own programs reach all containers, by IPv4.
+/// Allows host processes on peers to reach all containers over IPv4.
 pub(super) const FROM_HOSTS: &str = "    iifname \"OVERLAY_DEVICE\" oifname != \"ANCHOR\" FAMILY saddr @peers FAMILY daddr @subnets accept\n";
 
-/// IPv6 asks with multicast packets from the containers' own addresses who has one (RFC 4861). There is
-/// nothing else on the link to a container: by that address it would pass as nobody's.
+/// Allows neighbor discovery, which uses multicast (RFC 4861). Drops other link-local traffic from
+/// containers, which would match no network's rules.
 pub(super) const NEIGHBOURS: &str = "    \
     icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert, nd-router-solicit } accept
     iifname \"VETHS\" ip6 saddr { ::, fe80::/10 } drop\n";
 
-/// Before connections are tracked. A container sends from its own addresses alone: IPv6 has no rp_filter, and a host may
-/// have a loose one for all of its devices. Nor does a neighbour of the node send from a container's.
+/// Anti-spoofing rules that run before conntrack. Containers may send only from their own
+/// addresses, and hosts on the LAN may not use them. rp_filter is not enough: IPv6 has none, and
+/// the host may force loose mode.
 pub(super) const ARRIVING: &str = r#"
   chain arriving {
     type filter hook prerouting priority raw; policy accept;
@@ -277,17 +298,20 @@ pub(super) const ARRIVING: &str = r#"
     NO_ADDRESSfib saddr . iif oif missing drop
   }
 "#;
-/// Conntrack reads past IPv6's Authentication Header (RFC 4302), and rules do not: such a packet would begin a flow that none has seen.
-/// What the host's own IPsec unpacks is tracked then.
+/// Disables tracking of packets with an IPv6 Authentication Header (RFC 4302). Conntrack parses
+/// past the header but rules do not, so such a packet could create an unchecked flow. Packets
+/// decapsulated by the host's IPsec are still tracked.
 pub(super) const AUTHENTICATED: &str = "    meta l4proto ah iifname \"VETHS\" notrack
     meta l4proto ah fib daddr type local notrack\n";
-/// What other nodes have wrapped. They send it to the address that they know this one by; behind a translation it comes
-/// to another. No node sends IPv4's options: a container has had its checksum put on the header's length then, after the rules there,
-/// which have seen other bytes as its ports.
+/// Disables tracking of VXLAN packets from peers, addressed to the advertised address or, behind
+/// NAT, to any local one. Packets with IP options are dropped: nodes never send them, but a
+/// container can add them by aiming checksum offload at the header length, after its node's rules
+/// have checked different ports.
 pub(super) const WRAPPED_IN: &str = "    udp dport OVERLAY_PORT ip hdrlength != 5 drop
     udp dport OVERLAY_PORT FAMILY saddr @peers FAMILY daddr OWN_ADDRESS notrack accept
     udp dport OVERLAY_PORT FAMILY saddr @peers fib daddr type local notrack\n";
-/// For DHCP the kernel finds a way to such a sender. It is on no network, and what answers it reaches the host's loopback.
+/// Drops sources in 0.0.0.0/8. They pass the reverse path check for the sake of DHCP, match no
+/// network, and have their replies delivered to the host's loopback.
 pub(super) const UNSPECIFIED: &str = "ip saddr 0.0.0.0/8 drop\n    ";
-/// What each link has for itself.
+/// Exempts link-local and unspecified sources from the reverse path check.
 pub(super) const NOT_LINK_LOCAL: &str = "ip6 saddr != { ::, fe80::/10 } ";

@@ -1,14 +1,14 @@
-//! Where new connections to services' addresses and published ports go.
+//! nftables load balancing rules for service VIPs and published ports.
 
 use std::fmt::Display;
 
 use crate::model::firewall::{Balanced, Front, View};
 use crate::model::session_affinity;
 
-/// Chains that spread new connections evenly over endpoints, and the maps that lead to them.
+/// The load balancing chains and the map elements that jump to them.
 #[derive(Default)]
 pub(super) struct Balance {
-    /// Name and rule.
+    /// Single-rule chains, as (name, rule).
     pub(super) chains: Vec<(String, String)>,
     pub(super) vips: Vec<String>,
     pub(super) published: Vec<String>,
@@ -44,12 +44,13 @@ impl Balance {
     }
 }
 
-/// Buckets of clients at the least: the more, the more even.
+/// Minimum number of client buckets. More buckets give a more even distribution.
 const BUCKETS: usize = 128;
-/// The same on all nodes.
+/// Hash seed. Fixed, so that all nodes put a client in the same bucket.
 const SEED: &str = "0x5a10";
 
-/// Each new connection goes to the next target; or to the one that its client's address has.
+/// Returns an expression that selects a target round-robin, or by client address if `sticky` is
+/// set.
 fn spread(family: &str, targets: &[impl Display], sticky: bool) -> String {
     let (how, entries): (String, Vec<String>) = if sticky {
         let buckets = BUCKETS.max((4 * targets.len()).next_power_of_two());

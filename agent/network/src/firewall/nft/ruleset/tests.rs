@@ -1,5 +1,5 @@
-//! Each file under `golden/` is the whole script for the state that its test builds, and can be
-//! given to `nft -c -f` as it is.
+//! Golden tests for the nftables ruleset. Each file in `golden/` is a complete script that
+//! `nft -c -f` accepts.
 
 use super::*;
 use crate::model::desired::{
@@ -30,11 +30,11 @@ fn assert_rules(desired: &Desired, expected: &str) {
 fn assert_script(actual: &str, expected: &str) {
     if actual != expected {
         let same = actual.lines().zip(expected.lines()).take_while(|(a, b)| a == b).count();
-        panic!("differs from line {} on; the script is\n{actual}", same + 1);
+        panic!("script differs at line {}; actual script:\n{actual}", same + 1);
     }
 }
 
-/// An address of a network that [`network`] makes.
+/// Returns an address in a network created by [`network`].
 fn address(network: u8, host: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, network, 0, host)
 }
@@ -100,7 +100,7 @@ fn port(protocol: Protocol, published: u16, target: u16) -> PublishedPort {
     }
 }
 
-/// A network with one published service, and the service's ports to fill in.
+/// Returns a state with one network and one service that publishes `ports`.
 fn publishing(ports: Vec<PublishedPort>) -> Desired {
     let endpoints = vec![endpoint(1, true, &[(1, 11)]), endpoint(2, false, &[(1, 12)])];
     Desired {
@@ -113,7 +113,7 @@ fn publishing(ports: Vec<PublishedPort>) -> Desired {
     }
 }
 
-/// The elements of a map of the script; none when it is empty.
+/// Returns the elements of a map in the script, or `None` if it is empty.
 fn elements<'a>(script: &'a str, map: &str) -> Option<&'a str> {
     let head = format!("  map {map} {{\n");
     let (_, body) = script.split_once(&head)?;
@@ -121,7 +121,8 @@ fn elements<'a>(script: &'a str, map: &str) -> Option<&'a str> {
     body.lines().find_map(|line| line.trim().strip_prefix("elements = "))
 }
 
-/// Other nodes, by the last bytes of their addresses, with the containers on the first of them.
+/// Returns an overlay whose peers have the given last address bytes, with `containers` on the first
+/// peer.
 fn others(nodes: &[u8], containers: &[Ipv4Addr]) -> (Overlay, Marks) {
     let node = |last: &u8| Ipv4Addr::new(192, 0, 2, *last);
     let peers = nodes.iter().map(|last| (node(last), Peer { port: 2377, is_silent: false }));
@@ -132,7 +133,7 @@ fn others(nodes: &[u8], containers: &[Ipv4Addr]) -> (Overlay, Marks) {
     (overlay, marks)
 }
 
-/// A host with a bridge that nothing was forwarded from, and other nodes.
+/// Returns the script for a host that has a peer and whose interfaces had forwarding disabled.
 fn closed(networks: Vec<Network>) -> String {
     let device = |name: &str, is_bridge| Device { name: name.to_owned(), is_bridge };
     let closed = vec![device("br0", true), device("eth0", false)];
@@ -144,12 +145,12 @@ fn closed(networks: Vec<Network>) -> String {
 }
 
 #[test]
-fn without_networks_the_node_is_guarded_and_others_from_it() {
+fn protects_host_and_peers_without_networks() {
     assert_script(&closed(Vec::new()), include_str!("golden/no_networks.nft"));
 }
 
 #[test]
-fn what_is_not_of_containers_passes_as_little_as_before() {
+fn does_not_forward_non_container_traffic() {
     let script = closed(vec![network(1)]);
     let rules = "    ip saddr @subnets drop\n    iifname . oifname @bridges accept\n    \
                  iifname @closed oifname @closed drop\n  }\n";
@@ -157,7 +158,7 @@ fn what_is_not_of_containers_passes_as_little_as_before() {
 }
 
 #[test]
-fn a_network_has_its_subnet_gateway_resolver_and_containers() {
+fn generates_rules_for_one_network() {
     let endpoints = vec![endpoint(1, true, &[(1, 11)]), endpoint(2, true, &[(1, 12)])];
     let desired = Desired {
         networks: vec![network(1)],
@@ -171,7 +172,7 @@ fn a_network_has_its_subnet_gateway_resolver_and_containers() {
 }
 
 #[test]
-fn a_network_with_ipv6_has_a_second_table() {
+fn dual_stack_network_adds_ipv6_table() {
     let six = "fd00:1:2:3::/64".parse().unwrap();
     let endpoints = vec![endpoint(1, true, &[(1, 11)]), endpoint(2, true, &[(1, 12)])];
     let vips =
@@ -199,7 +200,7 @@ fn a_network_with_ipv6_has_a_second_table() {
 }
 
 #[test]
-fn two_networks_only_pass_packets_inside_each() {
+fn isolates_networks() {
     let desired = Desired {
         overlay: None,
         networks: vec![network(1), Network { internal: true, ..network(2) }],
@@ -212,7 +213,7 @@ fn two_networks_only_pass_packets_inside_each() {
 }
 
 #[test]
-fn what_comes_and_goes_with_endpoints_changes_alone() {
+fn updates_endpoints_incrementally() {
     let of = |endpoints: Vec<Endpoint>, networks: Vec<Network>| {
         let vips = BTreeMap::from([("net1".to_owned(), address(1, 2))]);
         let ports = vec![port(Protocol::Tcp, 8080, 80)];
@@ -254,7 +255,7 @@ fn what_comes_and_goes_with_endpoints_changes_alone() {
 }
 
 #[test]
-fn ports_that_lead_nowhere_refuse_in_their_families_and_change_alone() {
+fn updates_rejected_ports_incrementally_per_family() {
     let of = |idle: &[OwnPort]| {
         let idle = idle.iter().copied().collect();
         let host = Host { has_ipv6: true, idle, ..Host::default() };
@@ -280,7 +281,7 @@ fn ports_that_lead_nowhere_refuse_in_their_families_and_change_alone() {
 }
 
 #[test]
-fn a_sticky_service_has_the_same_map_on_every_node() {
+fn sticky_map_is_identical_on_all_nodes() {
     let of = |local: bool| {
         let endpoints = vec![endpoint(1, local, &[(1, 11)]), endpoint(2, !local, &[(1, 12)])];
         let ports = vec![port(Protocol::Tcp, 8080, 80)];
@@ -289,16 +290,16 @@ fn a_sticky_service_has_the_same_map_on_every_node() {
         rules(&Desired { networks: vec![network(1)], services: vec![web], ..Desired::default() })
     };
     let script = of(true);
-    assert_eq!(script, of(false), "whichever of the two is here");
+    assert_eq!(script, of(false), "the map must not depend on which endpoint is local");
     let chains = script.lines().filter(|line| line.contains("jhash ip saddr mod 128 seed 0x5a10"));
     for chain in chains.clone() {
         assert_eq!((chain.matches(" : ").count(), chain.contains("10.1.0.12")), (128, true));
     }
-    assert_eq!(chains.count(), 2, "its address and its port");
+    assert_eq!(chains.count(), 2, "one chain for the VIP and one for the port");
 }
 
 #[test]
-fn published_ports_lead_to_endpoints_here_before_others() {
+fn published_ports_prefer_local_endpoints() {
     let web = vec![
         endpoint(1, true, &[(1, 11)]),
         endpoint(2, true, &[(1, 12)]),
@@ -322,7 +323,7 @@ fn published_ports_lead_to_endpoints_here_before_others() {
 }
 
 #[test]
-fn what_comes_by_other_nodes_goes_back_by_them() {
+fn routes_replies_through_forwarding_node() {
     let far = vec![endpoint(1, false, &[(1, 11)]), endpoint(2, false, &[(1, 12)])];
     let ports = vec![port(Protocol::Tcp, 8080, 80)];
     let (overlay, marks) = others(&[12, 13], &[address(1, 11)]);
@@ -338,14 +339,14 @@ fn what_comes_by_other_nodes_goes_back_by_them() {
 }
 
 #[test]
-fn a_port_of_one_host_address_is_open_on_no_other() {
+fn publishes_port_only_on_host_ip() {
     let host_ip = Some(IpAddr::from([192, 0, 2, 10]));
     let desired = publishing(vec![PublishedPort { host_ip, ..port(Protocol::Tcp, 8443, 443) }]);
     assert_rules(&desired, include_str!("golden/published_at_one_address.nft"));
 }
 
 #[test]
-fn a_vip_leads_to_the_endpoints_on_its_own_network() {
+fn vip_targets_endpoints_on_same_network() {
     let endpoints = vec![endpoint(1, true, &[(1, 11), (2, 11)]), endpoint(2, false, &[(1, 12)])];
     let vips = [("net1".to_owned(), address(1, 2)), ("net2".to_owned(), address(2, 2))];
     let desired = Desired {
@@ -360,7 +361,7 @@ fn a_vip_leads_to_the_endpoints_on_its_own_network() {
 }
 
 #[test]
-fn what_has_no_endpoint_has_no_rule() {
+fn omits_rules_without_endpoints() {
     let ports = vec![port(Protocol::Tcp, 8080, 80)];
     let vips = [("net1".to_owned(), address(1, 2))];
     let idle = Service { ports, vips: vips.into(), ..service("idle", Vec::new()) };
@@ -391,7 +392,7 @@ fn loopback_and_ipv6_ports_are_left_to_the_proxy() {
 }
 
 #[test]
-fn ports_that_begin_with_a_header_are_left_to_the_proxy() {
+fn proxy_protocol_ports_are_left_to_the_proxy() {
     let plain = || port(Protocol::Tcp, 8080, 80);
     for host_ip in [None, Some(IpAddr::from([192, 0, 2, 10]))] {
         for mode in [PortMode::Ingress, PortMode::Host] {
@@ -404,7 +405,7 @@ fn ports_that_begin_with_a_header_are_left_to_the_proxy() {
 }
 
 #[test]
-fn the_unspecified_address_is_every_address() {
+fn unspecified_host_ip_matches_all_addresses() {
     let any = Some(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
     let bound = PublishedPort { host_ip: any, ..port(Protocol::Tcp, 8080, 80) };
     let script = rules(&publishing(vec![bound]));
@@ -413,23 +414,23 @@ fn the_unspecified_address_is_every_address() {
 }
 
 #[test]
-fn a_port_without_a_number_yet_is_not_open() {
+fn skips_unallocated_port() {
     let script = rules(&publishing(vec![port(Protocol::Tcp, 0, 80)]));
     assert_eq!(elements(&script, "published"), None);
 }
 
 #[test]
-fn the_script_replaces_the_engines_own_table_and_touches_no_other() {
+fn script_replaces_only_own_table() {
     for (instance, table, anchor) in
         [("", "shoal", "shoal-00".to_owned()), ("b", "shoal_b", Names::new("b").anchor())]
     {
         let desired = publishing(vec![port(Protocol::Tcp, 8080, 80)]);
         let script = rules_of(instance, &desired, &Marks::default()).script();
-        // An empty table first: there may be none to delete.
+        // The table is declared first so that deleting it cannot fail.
         let head = format!("table ip {table} {{}}\ndelete table ip {table}\ntable ip {table} {{\n");
-        let body = script.strip_prefix(&head).unwrap_or_else(|| panic!("begins wrong: {script}"));
-        let body = body.strip_suffix("\n}\n").unwrap_or_else(|| panic!("ends wrong: {script}"));
-        // All the rest is inside that one block.
+        let body = script.strip_prefix(&head).unwrap_or_else(|| panic!("unexpected prefix: {script}"));
+        let body = body.strip_suffix("\n}\n").unwrap_or_else(|| panic!("unexpected suffix: {script}"));
+        // Everything else must be inside the table block.
         let outside = body.lines().find(|line| !line.is_empty() && !line.starts_with("  "));
         assert_eq!(outside, None, "{script}");
         for command in ["flush", "delete", "destroy", "table ", "include"] {
@@ -441,7 +442,7 @@ fn the_script_replaces_the_engines_own_table_and_touches_no_other() {
 }
 
 #[test]
-fn every_chain_that_a_map_leads_to_stands_before_it() {
+fn declares_chains_before_maps() {
     let vips = [("net1".to_owned(), address(1, 2)), ("net2".to_owned(), address(2, 2))];
     let ports = vec![port(Protocol::Tcp, 8080, 80), port(Protocol::Sctp, 8080, 80)];
     let endpoints = vec![endpoint(1, true, &[(1, 11), (2, 11)])];
@@ -467,11 +468,11 @@ fn every_chain_that_a_map_leads_to_stands_before_it() {
     let all = targets.len();
     targets.sort_unstable();
     targets.dedup();
-    assert_eq!((all, targets.len()), (5, 5), "each entry has a chain of its own");
+    assert_eq!((all, targets.len()), (5, 5), "each entry should have its own chain");
 }
 
 #[test]
-fn no_new_connection_goes_to_a_node_that_is_gone() {
+fn excludes_endpoints_on_unreachable_nodes() {
     let endpoints = |hosts: &[u8]| {
         hosts.iter().map(|host| endpoint(u64::from(*host), *host == 11, &[(1, *host)])).collect()
     };
@@ -489,14 +490,14 @@ fn no_new_connection_goes_to_a_node_that_is_gone() {
     assert!(rest.overlay.unwrap().peers[&Ipv4Addr::new(192, 0, 2, 12)].is_silent);
     assert_eq!(of(&[11, 12]).without(&lost(&[13])).services, of(&[11, 12]).services);
     assert_eq!(of(&[11, 12]).without(&lost(&[])), of(&[11, 12]));
-    // Nobody is there: the node itself refuses at once.
+    // Without endpoints there is no DNAT rule, so the node rejects connections immediately.
     assert_eq!(elements(&rules(&of(&[12]).without(&lost(&[12]))), "published"), None);
 }
 
-/// `Desired` says that order means nothing. Rules that change with it would be put in force
-/// again, and begin the turns of `numgen` anew, for a state that is the same.
+/// Order in `Desired` is not significant. Order-dependent rules would be reapplied needlessly and
+/// would reset the `numgen` round-robin counters.
 #[test]
-fn order_means_nothing() {
+fn script_is_independent_of_input_order() {
     let web = vec![
         endpoint(1, true, &[(1, 11), (2, 11)]),
         endpoint(2, false, &[(1, 12)]),
@@ -543,7 +544,7 @@ fn order_means_nothing() {
 }
 
 #[test]
-fn questions_for_names_lead_to_where_they_are_answered_or_to_nobody() {
+fn redirects_or_rejects_dns_queries() {
     let networks = vec![network(1), network(2), network(3)];
     let desired = Desired { networks, ..Desired::default() };
     let [second, third] = [2, 3].map(|network| IpAddr::from(address(network, 1)));
@@ -557,14 +558,14 @@ fn questions_for_names_lead_to_where_they_are_answered_or_to_nobody() {
     assert!(script.contains(refused), "{script}");
 }
 
-/// Its links have IPv6 addresses all the same, by which an internal network would reach the host.
+/// An internal network could otherwise reach the host through link-local IPv6 addresses.
 #[test]
-fn a_host_with_ipv6_takes_none_from_networks_without() {
+fn drops_ipv6_from_ipv4_only_networks() {
     let desired = Desired { networks: vec![network(1)], ..Desired::default() };
     let host = Host { has_ipv6: true, ..Host::default() };
     let views = View::all(&desired, &Marks::default(), &host);
     let [_, six] = &Rules::new(&Names::new(""), &views).tables[..] else {
-        panic!("no table of IPv6")
+        panic!("expected an IPv6 table")
     };
     assert_script(&six.script(), include_str!("golden/no_ipv6.nft"));
     let without = View::all(&Desired::default(), &Marks::default(), &host);

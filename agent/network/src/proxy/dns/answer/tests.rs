@@ -8,11 +8,11 @@ use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::{Name, RData, RecordType};
 use ipnet::Ipv4Net;
 
-/// A container on the front network alone.
+/// A container attached only to the front network.
 const WEB: Ipv4Addr = Ipv4Addr::new(10, 1, 0, 11);
-/// One on the front and the back network.
+/// A container attached to the front and back networks.
 const EDGE: Ipv4Addr = Ipv4Addr::new(10, 1, 0, 50);
-/// One of another stack.
+/// A container in another stack.
 const OTHER: Ipv4Addr = Ipv4Addr::new(10, 3, 0, 13);
 
 fn network(id: &str, number: u8) -> Network {
@@ -58,8 +58,8 @@ fn service(stack: &str, short_name: &str, endpoints: Vec<Endpoint>) -> Service {
     }
 }
 
-/// The stack shop with a front and a back network, and another stack beside it that has a service
-/// of the same short name.
+/// Returns the stack `shop` with a front and a back network, and a second stack that has a service
+/// with the same short name.
 fn desired() -> Desired {
     let web = vec![
         endpoint("t1", 1, "front", [10, 1, 0, 11]),
@@ -125,23 +125,23 @@ fn send(client: impl Into<IpAddr>, query: &Message) -> Answer {
 fn read(answer: Answer) -> Message {
     match answer {
         Answer::Response(bytes) => Message::from_vec(&bytes).unwrap(),
-        other => panic!("want a response, found {other:?}"),
+        other => panic!("expected a response, found {other:?}"),
     }
 }
 
-/// The addresses of a response, in its order.
+/// Returns the addresses in a response, in order.
 fn addresses(response: &Message) -> Vec<Ipv4Addr> {
     let records = response.answers.iter();
     records
         .map(|record| match &record.data {
             RData::A(A(address)) => *address,
-            other => panic!("want an address, found {other}"),
+            other => panic!("expected an A record, found {other}"),
         })
         .collect()
 }
 
-/// The addresses that a client gets for a name, the lowest first; none when the query goes on to
-/// the host's resolvers.
+/// Returns the sorted addresses that `name` resolves to for `client`, or `None` if the query is
+/// forwarded.
 #[track_caller]
 fn resolve(client: Ipv4Addr, name: &str) -> Option<Vec<Ipv4Addr>> {
     let answer = send(client, &query(name, RecordType::A));
@@ -162,21 +162,21 @@ fn assert_resolves(client: Ipv4Addr, name: &str, expected: &[[u8; 4]]) {
 }
 
 #[test]
-fn a_service_is_its_vip() {
+fn service_resolves_to_vip() {
     for name in ["web", "shop_web"] {
         assert_resolves(EDGE, name, &[[10, 1, 0, 2]]);
     }
 }
 
 #[test]
-fn a_service_without_a_vip_is_all_its_endpoints() {
+fn service_without_vip_resolves_to_all_endpoints() {
     for name in ["db", "shop_db"] {
         assert_resolves(EDGE, name, &[[10, 2, 0, 11], [10, 2, 0, 12]]);
     }
 }
 
 #[test]
-fn tasks_are_found_past_the_vip() {
+fn task_names_bypass_vip() {
     for name in ["tasks.web", "tasks.shop_web"] {
         assert_resolves(EDGE, name, &[[10, 1, 0, 11], [10, 1, 0, 12]]);
     }
@@ -185,21 +185,21 @@ fn tasks_are_found_past_the_vip() {
 }
 
 #[test]
-fn an_alias_is_what_the_service_is() {
+fn alias_resolves_like_service() {
     for name in ["www", "shop"] {
         assert_resolves(EDGE, name, &[[10, 1, 0, 2]]);
     }
 }
 
 #[test]
-fn a_link_is_a_name_for_one_container_alone() {
+fn link_alias_is_private_to_container() {
     let expected = [[10, 2, 0, 11], [10, 2, 0, 12]];
     assert_resolves(Ipv4Addr::new(10, 2, 0, 50), "database", &expected);
     assert_eq!(resolve(Ipv4Addr::new(10, 2, 0, 11), "database"), None);
 }
 
 #[test]
-fn a_container_has_its_names_and_its_id_on_each_of_its_networks() {
+fn container_names_and_id_resolve_on_each_network() {
     for name in ["first", "shop_web.1.t1", "t1"] {
         assert_resolves(EDGE, name, &[[10, 1, 0, 11]]);
     }
@@ -208,16 +208,16 @@ fn a_container_has_its_names_and_its_id_on_each_of_its_networks() {
 }
 
 #[test]
-fn case_does_not_matter_and_comes_back_as_it_was_asked() {
+fn lookup_ignores_and_preserves_case() {
     let response = read(send(EDGE, &query("ShOp_WeB.", RecordType::A)));
     assert_eq!(addresses(&response), [Ipv4Addr::new(10, 1, 0, 2)]);
     assert_eq!(response.queries[0].name().to_ascii(), "ShOp_WeB.");
     assert_eq!(response.answers[0].name.to_ascii(), "ShOp_WeB.");
 }
 
-/// There is no domain of Shoal's own to deny names in: what no network has may be the host's.
+/// Shoal has no DNS domain of its own, so any unknown name may exist upstream.
 #[test]
-fn unknown_names_are_asked_of_the_host() {
+fn forwards_unknown_names() {
     let names =
         ["nothing", "web.3", "tasks.nothing", "tasks", "web.example.com", "example.com", "."];
     for name in names {
@@ -227,9 +227,10 @@ fn unknown_names_are_asked_of_the_host() {
     }
 }
 
-/// NXDOMAIN, or asking the host, would make a client that asks for AAAA first give the name up.
+/// With NXDOMAIN or forwarding, a client that queries AAAA first would conclude that the name does
+/// not exist.
 #[test]
-fn a_known_name_has_no_other_records_and_says_so() {
+fn known_name_returns_nodata_for_other_types() {
     for name in ["web", "tasks.db", "edge", "www"] {
         for kind in [RecordType::AAAA, RecordType::TXT, RecordType::MX, RecordType::SRV] {
             let response = read(send(EDGE, &query(name, kind)));
@@ -242,14 +243,14 @@ fn a_known_name_has_no_other_records_and_says_so() {
 }
 
 #[test]
-fn a_service_without_tasks_is_a_known_name() {
+fn service_without_tasks_returns_nodata() {
     for name in ["idle", "shop_idle", "tasks.idle"] {
         assert_resolves(EDGE, name, &[]);
     }
 }
 
 #[test]
-fn names_of_networks_that_a_client_is_not_on_are_unknown_to_it() {
+fn hides_names_on_unattached_networks() {
     for name in ["db", "shop_db", "tasks.db", "db.1", "shop_db.1.t3", "t3", "blog_web"] {
         assert_eq!(resolve(WEB, name), None, "{name}");
     }
@@ -261,7 +262,7 @@ fn names_of_networks_that_a_client_is_not_on_are_unknown_to_it() {
 }
 
 #[test]
-fn an_address_that_is_no_containers_sees_no_names() {
+fn hides_names_from_unknown_clients() {
     for client in ["10.1.0.1", "10.1.0.12", "192.0.2.1", "127.0.0.1"] {
         assert_eq!(resolve(client.parse().unwrap(), "web"), None, "{client}");
     }
@@ -272,7 +273,7 @@ fn an_address_that_is_no_containers_sees_no_names() {
 }
 
 #[test]
-fn addresses_have_names() {
+fn resolves_ptr_queries() {
     for (address, name) in [
         ("2.0.1.10", "shop_web."),
         ("11.0.1.10", "shop_web.1."),
@@ -289,7 +290,7 @@ fn addresses_have_names() {
 }
 
 #[test]
-fn a_network_with_ipv6_answers_in_both_families() {
+fn dual_stack_network_resolves_a_and_aaaa() {
     let mut desired = desired();
     desired.networks[0].subnet6 = Some("fd00:1:2:3::/64".parse().unwrap());
     let zones = Zones::of(&desired);
@@ -302,7 +303,7 @@ fn a_network_with_ipv6_answers_in_both_families() {
         assert_eq!(ask(client, "web", RecordType::A), ["10.1.0.2"]);
         assert_eq!(ask(client, "web", RecordType::AAAA), ["fd00:1:2:3::2"]);
         assert_eq!(ask(client, "tasks.web", RecordType::AAAA).len(), 2);
-        // Its other network has none.
+        // The client's other network has no IPv6 subnet.
         assert_eq!(ask(client, "db", RecordType::AAAA), [""; 0]);
         assert_eq!(ask(client, "edge", RecordType::ANY).len(), 3);
     }
@@ -311,7 +312,7 @@ fn a_network_with_ipv6_answers_in_both_families() {
 }
 
 #[test]
-fn other_addresses_are_asked_of_the_host() {
+fn forwards_unknown_ptr_queries() {
     for name in [
         "99.0.1.10.in-addr.arpa",
         "1.0.0.127.in-addr.arpa",
@@ -325,11 +326,11 @@ fn other_addresses_are_asked_of_the_host() {
         assert_eq!(send(EDGE, &query(name, RecordType::PTR)), Answer::Forward, "{name}");
     }
     let hidden = query("11.0.2.10.in-addr.arpa", RecordType::PTR);
-    assert_eq!(send(WEB, &hidden), Answer::Forward, "of a network that the client is not on");
+    assert_eq!(send(WEB, &hidden), Answer::Forward, "the client is not attached to that network");
 }
 
 #[test]
-fn a_response_belongs_to_its_query() {
+fn response_matches_query() {
     let asked = query("web", RecordType::A);
     let response = read(send(EDGE, &asked));
     let head = &response.metadata;
@@ -339,12 +340,12 @@ fn a_response_belongs_to_its_query() {
     assert!(!head.truncation);
     assert_eq!(response.queries.len(), 1);
     assert_eq!(response.queries[0].query_type(), RecordType::A);
-    assert!(response.answers.iter().all(|record| record.ttl == 0), "not to be kept");
-    assert!(response.edns.is_none(), "only who speaks EDNS gets it");
+    assert!(response.answers.iter().all(|record| record.ttl == 0), "records must not be cacheable");
+    assert!(response.edns.is_none(), "only EDNS queries get an EDNS response");
 }
 
 #[test]
-fn endpoints_take_turns_in_being_first() {
+fn rotates_endpoints_round_robin() {
     let mut firsts = Vec::new();
     for id in 0..4 {
         let mut asked = query("tasks.web", RecordType::A);
@@ -358,7 +359,7 @@ fn endpoints_take_turns_in_being_first() {
     assert_ne!(firsts[0], firsts[1]);
 }
 
-/// A client on a network with a service of that many endpoints asks for all of them.
+/// Queries a service with `count` endpoints. Returns the response and its length in bytes.
 fn ask_for_many(count: u8, payload: Option<u16>, datagram: bool) -> (Message, usize) {
     let client = Ipv4Addr::new(10, 9, 0, 250);
     let endpoints =
@@ -380,12 +381,12 @@ fn ask_for_many(count: u8, payload: Option<u16>, datagram: bool) -> (Message, us
     let packet = asked.to_vec().unwrap();
     match answer(&Zones::of(&desired), client.into(), &packet, datagram) {
         Answer::Response(bytes) => (Message::from_vec(&bytes).unwrap(), bytes.len()),
-        other => panic!("want a response, found {other:?}"),
+        other => panic!("expected a response, found {other:?}"),
     }
 }
 
 #[test]
-fn what_does_not_fit_into_a_datagram_is_asked_again_over_tcp() {
+fn truncates_oversized_udp_response() {
     for (count, payload, fits) in [
         (10, None, true),
         (40, None, false),
@@ -408,18 +409,18 @@ fn what_does_not_fit_into_a_datagram_is_asked_again_over_tcp() {
 }
 
 #[test]
-fn responses_are_not_answered() {
+fn ignores_responses() {
     let mut packet = query("web", RecordType::A).to_vec().unwrap();
     packet[2] |= 0x80;
     let zones = Zones::of(&desired());
     assert_eq!(answer(&zones, EDGE.into(), &packet, true), Answer::Ignore);
-    // Nor are broken ones: two servers would send each other errors for ever.
+    // Malformed responses are ignored too, or two servers could exchange errors forever.
     packet.pop();
     assert_eq!(answer(&zones, EDGE.into(), &packet, true), Answer::Ignore);
 }
 
 #[test]
-fn other_operations_are_refused_by_name() {
+fn other_opcodes_return_notimp() {
     for code in [OpCode::Status, OpCode::Notify] {
         let mut asked = query("web", RecordType::A);
         asked.metadata.op_code = code;
@@ -430,17 +431,17 @@ fn other_operations_are_refused_by_name() {
 }
 
 #[test]
-fn who_is_not_known_on_an_internal_network_has_no_way_out() {
+fn unknown_client_on_internal_network_has_no_external_access() {
     let mut desired = desired();
     desired.networks[0].internal = true;
     let zones = Zones::of(&desired);
     let last = |number: usize| desired.networks[number].subnet.hosts().next_back().unwrap().into();
     assert!(!zones.has_way_out(last(0)) && zones.has_way_out(last(1)));
-    assert!(!Zones::of(&Desired::default()).has_way_out(last(0)), "it has left the node");
+    assert!(!Zones::of(&Desired::default()).has_way_out(last(0)), "the network was removed from the node");
 }
 
 #[test]
-fn no_zone_is_asked_for_in_the_hosts_name() {
+fn rejects_zone_transfers() {
     for kind in [RecordType::AXFR, RecordType::IXFR] {
         let response = read(send(EDGE, &query("example.org", kind)));
         assert_eq!(response.metadata.response_code, ResponseCode::NotImp);
@@ -448,7 +449,7 @@ fn no_zone_is_asked_for_in_the_hosts_name() {
 }
 
 #[test]
-fn a_query_has_one_question() {
+fn requires_exactly_one_question() {
     let mut none = query("web", RecordType::A);
     none.queries.clear();
     let mut two = query("web", RecordType::A);
@@ -460,7 +461,7 @@ fn a_query_has_one_question() {
     }
 }
 
-/// A query as resolvers send them, with EDNS.
+/// Returns a typical EDNS query.
 fn packet() -> Vec<u8> {
     let mut asked = query("tasks.web", RecordType::A);
     let mut edns = Edns::new();
@@ -470,7 +471,7 @@ fn packet() -> Vec<u8> {
 }
 
 #[test]
-fn a_cut_packet_is_a_format_error_as_soon_as_it_has_a_header() {
+fn truncated_query_with_header_returns_formerr() {
     let zones = Zones::of(&desired());
     let whole = packet();
     for length in 0..whole.len() {
@@ -485,14 +486,14 @@ fn a_cut_packet_is_a_format_error_as_soon_as_it_has_a_header() {
     }
 }
 
-/// Whatever comes in: nothing, a packet to hand on, or a response to this very packet.
+/// Asserts that the packet is ignored, forwarded or given a matching response.
 #[track_caller]
 fn assert_harmless(zones: &Zones, packet: &[u8]) {
     for datagram in [true, false] {
         if let Answer::Response(bytes) = answer(zones, EDGE.into(), packet, datagram) {
-            assert_eq!(bytes.get(..2), packet.get(..2), "the id: {packet:02x?}");
-            assert_ne!(bytes[2] & 0x80, 0, "a response: {packet:02x?}");
-            assert_eq!(packet[2] & 0x80, 0, "to a query: {packet:02x?}");
+            assert_eq!(bytes.get(..2), packet.get(..2), "ID mismatch: {packet:02x?}");
+            assert_ne!(bytes[2] & 0x80, 0, "response flag not set: {packet:02x?}");
+            assert_eq!(packet[2] & 0x80, 0, "responded to a response: {packet:02x?}");
             assert!(!datagram || bytes.len() <= packet.len().max(1232), "{packet:02x?}");
         }
     }
@@ -501,7 +502,7 @@ fn assert_harmless(zones: &Zones, packet: &[u8]) {
 }
 
 #[test]
-fn every_byte_may_have_any_value() {
+fn tolerates_any_single_byte_mutation() {
     let zones = Zones::of(&desired());
     let whole = packet();
     for at in 0..whole.len() {
@@ -513,7 +514,7 @@ fn every_byte_may_have_any_value() {
     }
 }
 
-/// Xorshift: the same packets in each run.
+/// Returns the next value of a deterministic xorshift generator.
 fn random(state: &mut u64) -> usize {
     *state ^= *state << 13;
     *state ^= *state >> 7;
@@ -522,7 +523,7 @@ fn random(state: &mut u64) -> usize {
 }
 
 #[test]
-fn garbage_is_harmless() {
+fn tolerates_random_packets() {
     let zones = Zones::of(&desired());
     let whole = packet();
     let mut state = 0x9e37_79b9_7f4a_7c15;
@@ -545,7 +546,7 @@ fn garbage_is_harmless() {
 }
 
 #[test]
-fn the_failure_of_all_resolvers_is_said() {
+fn builds_servfail_response() {
     let asked = query("example.com.", RecordType::A);
     let failure = server_failure(&asked.to_vec().unwrap()).unwrap();
     let failure = Message::from_vec(&failure).unwrap();
@@ -556,7 +557,7 @@ fn the_failure_of_all_resolvers_is_said() {
     assert_eq!(server_failure(b"no packet"), None);
 }
 
-/// Two stacks with a `db` on a network that both share.
+/// Returns the zones of two stacks that each have a `db` service on a shared network.
 fn sharing(own: Vec<Endpoint>) -> Zones {
     Zones::of(&two_stacks(own))
 }
@@ -590,7 +591,7 @@ fn two_stacks(own: Vec<Endpoint>) -> Desired {
 }
 
 #[test]
-fn a_name_that_a_stack_has_lost_is_nobody_elses_for_who_still_runs() {
+fn removed_name_does_not_resolve_to_other_stack() {
     let found = |zones: &Zones| zones.lookup([10, 9, 0, 1].into(), "db").unwrap().four.len();
     let mut desired = two_stacks(vec![endpoint("t1", 1, "shared", [10, 9, 0, 11])]);
     let mut zones = Zones::of(&desired);
@@ -605,11 +606,11 @@ fn a_name_that_a_stack_has_lost_is_nobody_elses_for_who_still_runs() {
         assert_eq!(change(&desired), 0, "without {gone}");
     }
     desired.containers[0].id = "next".to_owned();
-    assert_eq!(change(&desired), 1, "one that has never known it");
+    assert_eq!(change(&desired), 1, "a new container has no removed names");
 }
 
 #[test]
-fn a_name_that_a_stack_has_lost_is_free_where_no_other_stack_is() {
+fn removed_name_is_reusable_on_unshared_network() {
     let mut desired = two_stacks(Vec::new());
     desired.services.retain(|service| service.stack() == Some("a"));
     let before = Zones::of(&desired);
@@ -622,7 +623,7 @@ fn a_name_that_a_stack_has_lost_is_free_where_no_other_stack_is() {
 }
 
 #[test]
-fn a_host_name_on_a_stacks_own_network_goes_before_another_stacks_service() {
+fn prefers_hostname_on_private_network_to_other_stack() {
     let mut desired = two_stacks(Vec::new());
     desired.services.retain(|service| service.name != "a_db");
     desired.networks.push(network("own", 8));
@@ -634,7 +635,7 @@ fn a_host_name_on_a_stacks_own_network_goes_before_another_stacks_service() {
 }
 
 #[test]
-fn all_resolvers_on_an_internal_network_are_asked_and_no_other() {
+fn internal_network_uses_only_internal_resolvers() {
     let dns = [[192, 0, 2, 1], [10, 9, 0, 7], [10, 9, 0, 8]].map(std::net::IpAddr::from).to_vec();
     let client = Container { dns: dns.clone(), ..container("a", &[], &[("inner", [10, 9, 0, 1])]) };
     let networks = vec![Network { internal: true, ..network("inner", 9) }];
@@ -643,7 +644,7 @@ fn all_resolvers_on_an_internal_network_are_asked_and_no_other() {
 }
 
 #[test]
-fn a_stack_finds_its_own_services_first_on_a_network_that_others_share() {
+fn prefers_own_stack_on_shared_network() {
     let ask = |zones: &Zones, client: u8, name: &str| {
         let client = Ipv4Addr::new(10, 9, 0, client).into();
         let asked = query(name, RecordType::A).to_vec().unwrap();
@@ -656,13 +657,13 @@ fn a_stack_finds_its_own_services_first_on_a_network_that_others_share() {
         assert_eq!(ask(&zones, 2, name), [12], "{name}");
     }
     assert_eq!((ask(&zones, 1, "a_db"), ask(&zones, 1, "b_db")), (vec![11], vec![12]));
-    assert_eq!(ask(&zones, 3, "tasks.db").len(), 2, "one of no stack has all");
-    // Nobody else takes the place of one that is down.
+    assert_eq!(ask(&zones, 3, "tasks.db").len(), 2, "a standalone container sees both stacks");
+    // A service without tasks must not fall back to another stack's service.
     assert_eq!(ask(&sharing(Vec::new()), 1, "db"), [0_u8; 0]);
 }
 
 #[test]
-fn the_process_reads_what_the_agent_has_written() {
+fn zones_round_trip_through_json() {
     let mut desired = desired();
     desired.networks[0].subnet6 = Some("fd00:1::/64".parse().unwrap());
     let zones = Zones::of(&desired);

@@ -12,7 +12,7 @@ fn archive(entries: &[(&str, EntryType, u32, &str)]) -> Vec<u8> {
         header.set_entry_type(*kind);
         header.set_mode(*mode);
         header.set_size(0);
-        // As they are: the builder refuses some names.
+        // Write the raw name, because the builder rejects some paths.
         header.as_old_mut().name[..path.len()].copy_from_slice(path.as_bytes());
         let data = match kind {
             EntryType::Link | EntryType::Symlink => {
@@ -33,7 +33,7 @@ fn unpack(path: &str, target: &Path, archive: &[u8]) -> anyhow::Result<LeftOut> 
 }
 
 #[test]
-fn folders_keep_their_times() {
+fn preserves_directory_times() {
     let target = tempfile::tempdir().unwrap();
     let folder = |path| (path, EntryType::Directory, 0o755, "");
     let file = ("app/a/file", EntryType::Regular, 0o644, "text");
@@ -45,7 +45,7 @@ fn folders_keep_their_times() {
 }
 
 #[test]
-fn an_archive_makes_only_what_was_asked_for() {
+fn extracts_only_requested_path() {
     const FILE: EntryType = EntryType::Regular;
     let home = tempfile::tempdir().unwrap();
     let target = home.path().join("target");
@@ -70,7 +70,7 @@ fn an_archive_makes_only_what_was_asked_for() {
     let by_link = [first, ("app/out", EntryType::Symlink, 0o777, &out)];
     let through = [&by_link[..], &[("app/out/outside", FILE, 0o644, "evil")]].concat();
     assert!(unpack("/app", &target, &archive(&through)).is_err());
-    // In the place of a link, not where that leads.
+    // A file replaces the symlink instead of following it.
     let instead = [&by_link[..], &[("app/out", FILE, 0o644, "new")]].concat();
     unpack("/app", &target, &archive(&instead)).unwrap();
     assert_eq!(fs::read_to_string(target.join("app/out")).unwrap(), "new");
@@ -80,7 +80,7 @@ fn an_archive_makes_only_what_was_asked_for() {
 }
 
 #[test]
-fn a_folder_that_is_swapped_for_a_link_gets_nothing_outside() {
+fn symlink_swap_cannot_escape_destination() {
     let home = tempfile::tempdir().unwrap();
     let outside = home.path().join("outside");
     fs::create_dir(&outside).unwrap();
@@ -100,7 +100,7 @@ fn a_folder_that_is_swapped_for_a_link_gets_nothing_outside() {
             }
         });
         for _ in 0..50 {
-            // It ends where it meets the link.
+            // Extraction fails when it hits the symlink.
             let _ = unpack("/app", &home.path().join("target"), &archive);
         }
         is_over.store(true, std::sync::atomic::Ordering::Relaxed);
@@ -109,7 +109,7 @@ fn a_folder_that_is_swapped_for_a_link_gets_nothing_outside() {
 }
 
 #[test]
-fn what_was_there_stays_until_a_file_is_whole() {
+fn replaces_files_atomically() {
     let home = tempfile::tempdir().unwrap();
     let (own, link) = (home.path().join("own"), home.path().join("link"));
     fs::write(&own, "old").unwrap();
@@ -128,7 +128,7 @@ fn what_was_there_stays_until_a_file_is_whole() {
 }
 
 #[test]
-fn what_is_to_be_kept_keeps_its_owner() {
+fn archive_mode_preserves_owners() {
     if !rustix::process::geteuid().is_root() {
         return;
     }
@@ -158,7 +158,7 @@ fn what_is_to_be_kept_keeps_its_owner() {
 }
 
 #[test]
-fn a_folder_that_was_there_keeps_its_rights() {
+fn existing_directory_keeps_its_mode() {
     let home = tempfile::tempdir().unwrap();
     let mode = |name| fs::metadata(home.path().join(name)).unwrap().permissions().mode() & 0o777;
     fs::DirBuilder::new().mode(0o700).create(home.path().join("app")).unwrap();
@@ -173,7 +173,7 @@ fn a_folder_that_was_there_keeps_its_rights() {
 }
 
 #[test]
-fn neither_a_link_nor_a_device_gets_the_name_that_the_next_copy_writes_to() {
+fn named_target_never_becomes_symlink_or_device() {
     let home = tempfile::tempdir().unwrap();
     let target = home.path().join("backup");
     for kind in [EntryType::Symlink, EntryType::Block, EntryType::Char] {
@@ -187,7 +187,7 @@ fn neither_a_link_nor_a_device_gets_the_name_that_the_next_copy_writes_to() {
 }
 
 #[test]
-fn a_device_that_an_earlier_copy_has_left_takes_nothing() {
+fn refuses_to_write_to_device_outside_dev() {
     let home = tempfile::tempdir().unwrap();
     let (device, kind) = (home.path().join("disk"), FileType::CharacterDevice);
     if mknodat(rustix::fs::CWD, &device, kind, Mode::RWXU, makedev(1, 3)).is_ok() {
@@ -198,7 +198,7 @@ fn a_device_that_an_earlier_copy_has_left_takes_nothing() {
 }
 
 #[test]
-fn a_line_in_an_attribute_names_no_file() {
+fn newline_in_xattr_cannot_inject_path() {
     let home = tempfile::tempdir().unwrap();
     let mut builder = tar::Builder::new(Vec::new());
     builder.append_pax_extensions([("SCHILY.xattr.user.a", &b"\n12 path=etc\nx"[..])]).unwrap();
@@ -210,7 +210,7 @@ fn a_line_in_an_attribute_names_no_file() {
 }
 
 #[test]
-fn what_gives_rights_is_left_out() {
+fn drops_devices_and_setid_bits() {
     let home = tempfile::tempdir().unwrap();
     let entries = [
         ("app", EntryType::Directory, 0o7755, ""),

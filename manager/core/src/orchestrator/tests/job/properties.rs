@@ -1,4 +1,4 @@
-//! Jobs, whatever becomes of their tasks and whenever somebody looks.
+//! Property tests for jobs with random task outcomes and reconciliation timing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::{Script, job, scheduled};
 use crate::store::{Slot, Task};
 use crate::testing::{Lcg, for_any};
 
-/// Some tasks take their next step; so many of a hundred that would end well fail.
+/// Advances random tasks by one state. `failing` is the percentage of finishing tasks that fail.
 fn advance(script: &mut Script, random: &mut Lcg, failing: u64) {
     place(&mut script.cluster);
     let tasks: Vec<Arc<Task>> = script.cluster.store.tasks().cloned().collect();
@@ -45,7 +45,7 @@ fn going(script: &Script) -> Vec<Slot> {
 }
 
 #[test]
-fn as_many_end_well_as_were_asked_for_and_no_more_run_at_once() {
+fn reaches_completions_within_concurrency_limit() {
     let inputs = (1u64..8, 0u64..5, 0u64..60, any::<u64>());
     for_any(100, inputs, |(total, concurrent, failing, seed)| {
         let mut random = Lcg(seed);
@@ -56,21 +56,21 @@ fn as_many_end_well_as_were_asked_for_and_no_more_run_at_once() {
             advance(&mut script, &mut random, failing);
             script.wait(random.below(4));
             let (going, done) = (going(&script), in_state(&script, TaskState::Complete));
-            assert!(going.len() as u64 <= most, "{going:?} go on at once");
+            assert!(going.len() as u64 <= most, "{going:?} are active at once");
             assert!(going.iter().all(|slot| !done.contains(slot)), "{going:?} after {done:?}");
             rounds += 1;
-            assert!(rounds < 2000, "it does not end: {:?}", script.service().job);
+            assert!(rounds < 2000, "the job did not finish: {:?}", script.service().job);
         }
         let done = in_state(&script, TaskState::Complete);
         let different: BTreeSet<Slot> = done.iter().copied().collect();
         assert_eq!((done.len() as u64, different.len() as u64), (total, total));
         script.wait(3600);
-        assert!(going(&script).is_empty(), "what has ended is begun again");
+        assert!(going(&script).is_empty(), "a finished job was restarted");
     });
 }
 
 #[test]
-fn no_slot_has_more_tries_than_its_policy_gives() {
+fn attempts_never_exceed_policy_limit() {
     for_any(100, (1u64..6, 1u32..5, any::<u64>()), |(total, max_attempts, seed)| {
         let mut random = Lcg(seed);
         let mut spec = job(0, total);
@@ -79,7 +79,7 @@ fn no_slot_has_more_tries_than_its_policy_gives() {
         let mut script = Script::new(spec);
         let mut tried: BTreeMap<Slot, BTreeSet<TaskId>> = BTreeMap::new();
         let mut rounds = 0;
-        // No time passes: all failures are in a row.
+        // No time passes, so all failures are consecutive.
         while script.service().job.ended_at.is_none() {
             advance(&mut script, &mut random, 70);
             script.look();
@@ -87,13 +87,13 @@ fn no_slot_has_more_tries_than_its_policy_gives() {
                 tried.entry(task.slot).or_default().insert(task.id);
             }
             rounds += 1;
-            assert!(rounds < 2000, "it does not end: {:?}", script.service().job);
+            assert!(rounds < 2000, "the job did not finish: {:?}", script.service().job);
         }
         let most = max_attempts as usize + 1;
         let done: BTreeSet<Slot> = in_state(&script, TaskState::Complete).into_iter().collect();
         for (slot, tasks) in &tried {
             assert!(tasks.len() <= most, "{slot} was tried {} times", tasks.len());
-            // Only after the last try a slot is given up.
+            // A slot is only abandoned after its last attempt.
             assert!(done.contains(slot) || tasks.len() == most, "{slot} was given up early");
         }
         let failed = total - done.len() as u64;
@@ -107,10 +107,10 @@ fn due(job: &JobStatus) -> Option<SystemTime> {
     job.due_at.as_ref().map(system_time)
 }
 
-/// However late somebody looks, and also when the clock is set back: each time that is due begins one
-/// run at the most, and what goes on then is as the policy says.
+/// Even with late reconciliation or a clock that moves backward, each due time starts at most one
+/// run, and overlapping runs follow the concurrency policy.
 #[test]
-fn a_scheduled_run_begins_once_and_beside_others_only_where_it_may() {
+fn scheduled_runs_start_once_and_follow_concurrency_policy() {
     use ConcurrencyPolicy::{Allow, Forbid, Replace};
     let policies = select(vec![Forbid, Allow, Replace]);
     for_any(100, (1u64..6, policies, any::<u64>()), |(minutes, policy, seed)| {
@@ -139,7 +139,7 @@ fn a_scheduled_run_begins_once_and_beside_others_only_where_it_may() {
             let mut at_once: BTreeMap<u64, usize> = BTreeMap::new();
             for task in script.cluster.store.tasks() {
                 let is_older = task.job_iteration != job.iteration;
-                assert!(!(is_older && task.is_live() && policy != Allow), "{task:?} goes on");
+                assert!(!(is_older && task.is_live() && policy != Allow), "{task:?} is still live");
                 assert!(policy != Allow || task.stop_reason.is_empty(), "{}", task.stop_reason);
                 if !task.state().is_terminal() {
                     *at_once.entry(task.job_iteration).or_default() += 1;
@@ -148,6 +148,6 @@ fn a_scheduled_run_begins_once_and_beside_others_only_where_it_may() {
             assert!(at_once.values().all(|count| *count == 1), "tasks of one run: {at_once:?}");
             before = job;
         }
-        assert!(before.iteration > 0, "nothing was ever begun");
+        assert!(before.iteration > 0, "no run was started");
     });
 }

@@ -1,4 +1,4 @@
-//! Restarts, however long tasks live and however they end.
+//! Property tests for restarts with random task lifetimes and final states.
 
 use std::time::{Duration, SystemTime};
 
@@ -13,17 +13,17 @@ use crate::testing::{Cluster, for_any, placed, service, task_spec_of};
 
 const LONGEST: Duration = Duration::from_secs(300);
 
-/// What became of a task of the slot.
+/// The outcome of one task in the slot.
 #[derive(Debug, Clone, Copy)]
 struct Attempt {
-    /// How long it was held back.
+    /// Delay before the task could start.
     waited: Duration,
     lived: Duration,
     end: TaskState,
 }
 
-/// The slot's tasks when they live so long and end so, until none comes; and whether there is one more
-/// after these.
+/// Runs successive tasks with the given lifetimes and final states. Returns the attempts and
+/// whether another task follows.
 fn attempts(policy: RestartPolicy, lives: &[(u64, TaskState)]) -> (Vec<Attempt>, bool) {
     let mut cluster = Cluster::default();
     let mut web = service(1, "web", 1);
@@ -43,7 +43,7 @@ fn attempts(policy: RestartPolicy, lives: &[(u64, TaskState)]) -> (Vec<Attempt>,
         reconcile(&mut cluster);
         attempts.push(Attempt { waited, lived, end });
     }
-    // A slot that was given up stays so.
+    // An abandoned slot must stay abandoned.
     cluster.now += Duration::from_secs(3600);
     reconcile(&mut cluster);
     let goes_on = cluster.store.tasks().any(|task| task.is_live());
@@ -51,7 +51,7 @@ fn attempts(policy: RestartPolicy, lives: &[(u64, TaskState)]) -> (Vec<Attempt>,
 }
 
 #[test]
-fn delays_grow_within_a_row_of_failures_and_no_row_is_longer_than_the_policy_says() {
+fn backoff_grows_and_respects_max_attempts() {
     use RestartCondition::{Any, None as Never, OnFailure};
     use TaskState::{Complete, Failed, Rejected};
     let policy = (
@@ -71,7 +71,7 @@ fn delays_grow_within_a_row_of_failures_and_no_row_is_longer_than_the_policy_say
         let (attempts, goes_on) = attempts(policy, &lives);
         let window = Duration::from_secs(window.unwrap_or(10));
         let least = Duration::from_secs(delay.unwrap_or(0)).min(LONGEST);
-        // New tasks since one lived for long enough.
+        // Number of restarts since a task last survived the window.
         let mut in_row = 0;
         for (index, attempt) in attempts.iter().enumerate() {
             let lived_well = attempt.end != Rejected && attempt.lived >= window;

@@ -1,4 +1,4 @@
-//! Updates whose tasks fail: what they may cost meanwhile, and where they end.
+//! Property tests for the availability and final state of failing updates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,14 +13,14 @@ use super::{Script, config, seconds};
 use crate::store::{Slot, Task};
 use crate::testing::{Lcg, for_any};
 
-/// So many of a hundred tasks of the new spec fail when they have come to that state.
+/// The percentage of new-spec tasks that fail, and the state in which they fail.
 #[derive(Debug, Clone, Copy)]
 struct Failing {
     percent: u64,
     state: TaskState,
 }
 
-/// Most tasks take their next step.
+/// Advances most tasks by one state.
 fn advance(script: &mut Script, random: &mut Lcg, failing: Failing) {
     place(&mut script.cluster);
     let tasks: Vec<Arc<Task>> = script.cluster.store.tasks().cloned().collect();
@@ -46,10 +46,10 @@ fn advance(script: &mut Script, random: &mut Lcg, failing: Failing) {
     script.look();
 }
 
-/// A slot that fails for so long is passed over.
+/// Time after which a failing slot is skipped.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Slots with a task that runs and is to, of that spec or of any.
+/// Returns the slots with a live running task, optionally of a specific spec version.
 fn running(script: &Script, version: Option<u64>) -> BTreeSet<Slot> {
     let tasks = script.cluster.store.tasks().filter(|task| {
         task.state() == TaskState::Running
@@ -59,7 +59,7 @@ fn running(script: &Script, version: Option<u64>) -> BTreeSet<Slot> {
     tasks.map(|task| task.slot).collect()
 }
 
-/// Since when which slots have had no task that runs.
+/// The time since which each unavailable slot has had no running task.
 #[derive(Default)]
 struct Outages(BTreeMap<Slot, SystemTime>);
 
@@ -73,14 +73,14 @@ impl Outages {
         }
     }
 
-    /// Those that have not been passed over.
+    /// Counts the outages that have not reached the deadline.
     fn recent(&self, now: SystemTime) -> u64 {
         let times = self.0.values();
         times.filter(|since| now.duration_since(**since).unwrap() < DEADLINE).count() as u64
     }
 }
 
-/// Slots that have had a task of the new spec.
+/// Returns the slots that have had a task of the new spec.
 fn begun(script: &Script) -> BTreeSet<Slot> {
     let tasks = script.cluster.store.tasks().filter(|task| task.spec_version == 2);
     tasks.map(|task| task.slot).collect()
@@ -91,11 +91,10 @@ fn order(start_first: bool) -> i32 {
     order.into()
 }
 
-/// An update with failures costs no more running tasks at once than order and parallelism allow, but for
-/// slots that have failed until the deadline; it ends with all slots at the old spec, or paused, or done,
-/// as it was configured.
+/// A failing update never takes down more slots than its order and parallelism allow, except for
+/// slots that fail past the deadline. It ends rolled back, paused or completed, as configured.
 #[test]
-fn an_update_that_fails_costs_no_more_than_it_may_and_ends_as_configured() {
+fn failing_update_respects_budget_and_failure_action() {
     use UpdateFailureAction::{Continue, Pause, Rollback};
     let update = (0u64..4, any::<bool>(), select(vec![Pause, Continue, Rollback]), any::<bool>());
     let rollback = (0u64..4, any::<bool>());
@@ -119,7 +118,8 @@ fn an_update_that_fails_costs_no_more_than_it_may_and_ends_as_configured() {
             order: order(back_start_first),
             ..config()
         };
-        // One that has run and ends costs its slot a task, whatever the update does.
+        // A task that fails after it starts running causes an outage that the update cannot
+        // prevent.
         let ends_late = state == TaskState::Running && percent > 0;
         let at_once = |parallelism| if parallelism == 0 { replicas } else { parallelism };
         let costs = |start_first, parallelism| if start_first { 0 } else { at_once(parallelism) };
@@ -146,7 +146,7 @@ fn an_update_that_fails_costs_no_more_than_it_may_and_ends_as_configured() {
                 end => break end,
             }
             rounds += 1;
-            assert!(rounds < 1500, "it does not end: {}", script.line());
+            assert!(rounds < 1500, "the update did not finish: {}", script.line());
         };
         let (done, failed) = match action {
             Pause => (percent < 100, UpdateState::Paused),
@@ -177,7 +177,7 @@ fn an_update_that_fails_costs_no_more_than_it_may_and_ends_as_configured() {
                     script.wait(random.below(3));
                     check(&script);
                 }
-                assert_eq!(begun(&script), before, "a slot has begun since: {}", script.line());
+                assert_eq!(begun(&script), before, "a slot started updating while paused: {}", script.line());
             }
             _ => {}
         }
